@@ -4,7 +4,6 @@
 #
 # BUILDER builds the wheels of the server, the library and the Python client, and needs a Rust toolchain. With
 # WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used instead.
-# Appends need about a tenth less CPU time with Python 3.14 than with 3.11.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm
 ARG BUILDER=docker.io/library/rust:1-slim-bookworm
 

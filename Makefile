@@ -1,6 +1,6 @@
 # `make` lists the targets.
 #
-# A new machine needs Python 3.11 to 3.15 and make. Packages are installed into .venv, and missing
+# A new machine needs Python 3.14 or 3.15 and make. Packages are installed into .venv, and missing
 # programs such as Rust into build/programs, both from the lock files in requirements/.
 
 SHELL := /bin/bash
@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 export CARGO_TARGET_DIR ?= $(CURDIR)/build/cargo
 
 # A Python that we test is preferred, because the locked packages may have no wheels for a newer one.
-TESTED_PYTHONS := 3.15 3.14 3.13 3.12 3.11
+TESTED_PYTHONS := 3.15 3.14
 IS_TESTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(TESTED_PYTHONS)".split())
 PYTHON ?= $(shell for p in python3 $(addprefix python,$(TESTED_PYTHONS)); do \
 	if "$$p" -c '$(IS_TESTED)' >/dev/null 2>&1; then echo $$p; break; fi; done)

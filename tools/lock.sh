@@ -12,11 +12,13 @@ case $upgrade in
 *) echo "usage: make lock [ARGS=--upgrade]" >&2 && exit 2 ;;
 esac
 
+export UV_PYTHON=3.14 # A file's own --python-version comes first.
+
 resolve() { # output file, then the arguments of uv
   local output=$1
   shift
   echo "$output"
-  uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
+  uv pip compile --quiet --universal --generate-hashes --no-annotate \
     --custom-compile-command "make lock" --no-emit-index-url --no-emit-find-links \
     --output-file "$output" ${upgrade:+"$upgrade"} "$@"
 }

@@ -19,7 +19,7 @@ DOCSTRING = '''"""The synchronous client, for programs without an event loop."""
 REPLACED = (
     (r"import anyio\n", ""),
     (r"with anyio\.CancelScope.*\n +", ""),
-    (r"AsyncGenerator\[(.+), None\]", r"Generator[\1, None, None]"),
+    (r"AsyncGenerator\[", "Generator["),
     (r"Awaitable,\s", ""),
     (r"Awaitable\[(\w+)\]", r"\1"),
     (r"from contextstore\.core\.entering .*\n", ""),

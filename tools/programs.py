@@ -64,21 +64,24 @@ def on_path(*names: str) -> bool:
 
 
 PROGRAMS = {
-    "rust": Program(["rust==1.95.0"], has_rust),
-    "node": Program(["nodejs=22"], lambda: on_path("npm") and version("node", "-v") >= (20,)),
+    "rust": Program(["rust==1.96.0"], has_rust),
+    "node": Program(["nodejs=26"], lambda: on_path("npm") and version("node", "-v") >= (26,)),
     "postgres": Program(
         ["postgresql=17"],
         lambda: on_path("initdb") or any(Path("/usr/lib/postgresql").glob("*/bin/initdb")),
     ),
-    # The first is the release in Debian 12. The tests need exactly these, never the machine's.
-    "oldest-python": Program(["python==3.11.2"], lambda: False),
+    # The tests need exactly these, never the machine's.
+    "oldest-python": Program(["python 3.14.* *_cp314"], lambda: False),
     "newest-python": Program(["python 3.15.* *_cp315"], lambda: False),
+    # For the benchmarks' apps of other teams that run on no newer one.
+    "apps-python": Program(["python=3.12"], lambda: False),
     "helm": Program(["kubernetes-helm==4.2.0"], lambda: on_path("helm")),
     "kubectl": Program(["kubernetes-client==1.34.3"], lambda: on_path("kubectl")),
     # For e2e/localkube, whose flags suit these versions.
     "kubernetes": Program(["kubernetes==1.34.3", "etcd==3.4.16", "coredns==1.8.4"], lambda: False),
     "kind": Program(["kubernetes-kind==0.31.0"], lambda: on_path("kind")),
-    "go": Program(["go-nocgo=1.26"], lambda: version("go", "version") >= (1, 26)),
+    # An older Go downloads the release that go.mod names.
+    "go": Program(["go-nocgo=1.26"], lambda: version("go", "version") >= (1, 27)),
     "minio": Program(["minio-server==2025.01.20.14.49.07"], lambda: on_path("minio")),
     "redis": Program(["redis-server=8"], lambda: on_path("redis-server")),
     "traefik": Program(["traefik==3.7.1"], lambda: on_path("traefik")),

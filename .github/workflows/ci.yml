@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false, fetch-depth: 0} # The upgrade tests build old commits.
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - uses: actions/cache@v4
         with:
           path: |
@@ -43,7 +43,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends pgbouncer prometheus lua5.1
       - run: make coverage
       - run: .venv/bin/coverage report --data-file=build/coverage/data --format=markdown >> "$GITHUB_STEP_SUMMARY"

@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - env:
           OPTIONS: ${{ matrix.options }}
         run: |
@@ -92,5 +92,5 @@ jobs:
       - run: mkdir dist && mv all/*.whl all/*.tar.gz dist
       - uses: pypa/gh-action-pypi-publish@release/v1
       - uses: actions/setup-node@v5
-        with: {node-version: 24}
+        with: {node-version: 26}
       - run: npm publish ./all/contextstore-client-*.tgz

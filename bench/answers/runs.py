@@ -34,7 +34,7 @@ class Usage:
     servers_s: float
     elapsed_s: float
 
-    def __sub__(self, other: "Usage") -> "Usage":
+    def __sub__(self, other: Usage) -> Usage:
         return Usage(
             self.app_s - other.app_s,
             self.servers_s - other.servers_s,

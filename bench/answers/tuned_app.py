@@ -140,7 +140,7 @@ class Chunk(msgspec.Struct):
 class Chats:
     """Stores and answers chats."""
 
-    def __init__(self, pool: asyncpg.Pool, redis: Redis, live: "LiveText", tabs: "Tabs") -> None:
+    def __init__(self, pool: asyncpg.Pool, redis: Redis, live: LiveText, tabs: Tabs) -> None:
         self._pool = pool
         self._redis = redis
         self._live = live
@@ -159,14 +159,14 @@ class Chats:
         tokens = [len(self._tokenizer.encode_ordinary(each["content"])) for each in messages]
         await self._pool.execute(APPEND, chat_id, [*map(json.dumps, messages)], tokens)
 
-    async def begin(self, chat_id: str, question: Json) -> "Draft":
+    async def begin(self, chat_id: str, question: Json) -> Draft:
         token = uuid4().hex
         if not await self._redis.set(f"lock:{chat_id}", token, nx=True, ex=LOCK_S):
             raise HTTPException(409)
         await self._add(chat_id, question)
         return Draft(chat_id, token)
 
-    async def answer(self, draft: "Draft") -> None:
+    async def answer(self, draft: Draft) -> None:
         self._live.add(draft)
         rows = await self._pool.fetch(WINDOW, draft.chat_id, BUDGET_TOKENS)
         window = [msgspec.json.decode(row[0]) for row in reversed(rows)]
@@ -200,7 +200,7 @@ class Chats:
         await self.append(chat_id, message)
         await self._redis.publish(chat_id, _message_event(message))
 
-    async def _call_model(self, draft: "Draft", window: list[Json]) -> list[Json]:
+    async def _call_model(self, draft: Draft, window: list[Json]) -> list[Json]:
         """Stream the model's text into the draft. Returns its tool calls."""
         calls: list[Json] = []
         save_at = time.monotonic() + DRAFT_S

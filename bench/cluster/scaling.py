@@ -264,7 +264,9 @@ async def turn(
     before, begun = cluster.cpu_s(), time.monotonic()
     steps = sum(await asyncio.gather(*map(work, agents)))
     took_s = time.monotonic() - begun
-    return Turn(steps / took_s, [used / took_s for used in map(sub, cluster.cpu_s(), before)])
+    return Turn(
+        steps / took_s, [used / took_s for used in map(sub, cluster.cpu_s(), before, strict=False)]
+    )
 
 
 def report(way: str, turns: dict[int, list[Turn]], cores: float) -> dict[int, Spread]:

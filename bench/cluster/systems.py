@@ -119,7 +119,7 @@ def until_ready(check: Any, what: str) -> Any:
         try:
             if found := check():
                 return found
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             pass
         time.sleep(0.3)
     raise SystemExit(f"{what} was not ready after {READY_S * 3:g} s")

@@ -87,7 +87,7 @@ def report(
 ) -> int:
     """Returns the tokens of the largest window."""
     texts, sizes = zip(*(chats.ask(question, ALWAYS) for question in asked), strict=True)
-    score = sum(map(Question.is_answered_by, asked, texts)) / len(asked)
+    score = sum(map(Question.is_answered_by, asked, texts, strict=False)) / len(asked)
     print(f"{name}: {score:.1%} of {len(asked)}, in {max(sizes)} tokens", flush=True)
     for source, questions in firsts.items():
         blocks = sum(bool(chats.ask(question, AUTO)[0]) for question in questions)

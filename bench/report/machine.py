@@ -52,7 +52,7 @@ def versions() -> dict[str, str]:
 def commit() -> str:
     try:
         return output("git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty")
-    except (FileNotFoundError, subprocess.CalledProcessError):  # A download has no history.
+    except FileNotFoundError, subprocess.CalledProcessError:  # A download has no history.
         return "unknown"
 
 

@@ -53,7 +53,9 @@ def differences(reading: Reading, outcome: Outcome, format: str) -> list[str]:
 def _ran_right(reading: Reading, outcome: Outcome) -> bool:
     calls = reading.calls if reading.ending == "more" else []
     calls = [call for call in calls if reading.is_free_text or not isinstance(call.value, str)]
-    return len(calls) == len(outcome.calls) and all(map(_is_same, calls, outcome.calls))
+    return len(calls) == len(outcome.calls) and all(
+        map(_is_same, calls, outcome.calls, strict=False)
+    )
 
 
 def _is_same(call: Call, ran: Json) -> bool:

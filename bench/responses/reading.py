@@ -205,6 +205,7 @@ def _anthropic(reading: Reading, events: list[Json]) -> None:
         message, delta = event.get("message") or event, event.get("delta") or {}
         if not isinstance(message, dict):
             continue
+        piece: Any
         for piece in *(message.get("content") or ()), event.get("content_block") or {}, delta:
             reading.text += piece.get("text") or ""
             reading.reasoning += piece.get("thinking") or ""

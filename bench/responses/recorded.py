@@ -70,7 +70,7 @@ def find_recordings(folder: Path) -> Iterator[Recording]:
 def _in_cassette(name: str, path: Path) -> Iterator[Recording]:
     try:
         interactions = list(read_cassette(path))
-    except (yaml.YAMLError, KeyError):
+    except yaml.YAMLError, KeyError:
         print(f"{name} is no cassette of a known kind.")
         return
     for index, recorded in enumerate(interactions):

@@ -12,7 +12,7 @@ import resource
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import msgspec
 
@@ -49,17 +49,14 @@ class Counts(msgspec.Struct):
 
 async def events(
     store: AsyncStore, chat_id: str, last_id: str = "", duration_s: float = 60
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """The body of the manual's route for a tab."""
-    body: AsyncGenerator[bytes, None]
     if hasattr(store.context(chat_id), "sse"):  # The client of 0.4.
         old: Any = await store.open_chat(chat_id, USER, "read")
-        body = old.sse(last_id, duration_s=duration_s)
-    else:
-        chat = await store.open_chat(chat_id, USER, "follow")
-        served = await chat.serve(ROUTE, {"Last-Event-ID": last_id}, duration_s=duration_s)
-        body = served.body
-    return body
+        return cast(AsyncGenerator[bytes], old.sse(last_id, duration_s=duration_s))
+    chat = await store.open_chat(chat_id, USER, "follow")
+    served = await chat.serve(ROUTE, {"Last-Event-ID": last_id}, duration_s=duration_s)
+    return cast(AsyncGenerator[bytes], served.body)
 
 
 async def open_tab(store: AsyncStore, chat_id: str) -> bytes:

@@ -68,7 +68,7 @@ def store_chats(urls: list[str], chat_ids: list[str], messages: list[Message]) -
 class Browsers:
     """A running browsers.py."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]") -> None:
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
 
     def ask(self, line: bytes = b"") -> Any:

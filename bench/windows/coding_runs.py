@@ -193,7 +193,7 @@ def table(tallies: dict[tuple[str, int], Counter[str]]) -> str:
         for (policy, budget), tally in tallies.items()
     ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(map(str.rjust, row, widths)) for row in rows]
+    lines = ["  ".join(map(str.rjust, row, widths, strict=False)) for row in rows]
     return "\n".join(
         [
             *lines,

@@ -67,7 +67,7 @@ def chosen() -> Environment:
     return Given() if os.environ.get("E2E_KUBECONFIG") else local(name)
 
 
-def local(name: str) -> "Kind | Localkube":
+def local(name: str) -> Kind | Localkube:
     """The Kubernetes of this name on this machine. Raises `Unavailable`."""
     if shutil.which("docker") and succeeds("docker", "info"):
         return Kind(name)
@@ -203,7 +203,7 @@ class Localkube:
             apt = ("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq")
             run(*apt, "update", timeout_s=600)
             run(*apt, "install", "--no-install-recommends", *PACKAGES, timeout_s=1800)
-        self._run("base-image")
+        self._run("base-image", str(programs.install("oldest-python").parent))
 
     def up(self) -> str:
         self.prepare()
@@ -221,7 +221,7 @@ class Localkube:
         """Build the image of a source tree in which `make wheel` has run."""
         # Without Rust: the builder stage only passes the wheel on.
         text = (source / "Dockerfile").read_text()
-        debian = "python:3.11-slim-bookworm"  # what `base-image` makes
+        debian = "python:3.14-slim-bookworm"  # what `base-image` makes
         for name, value in (("BASE", debian), ("BUILDER", debian), ("WHEEL", "given")):
             text = re.sub(rf"^ARG {name}=.*$", f"ARG {name}={value}", text, flags=re.MULTILINE)
         return self.build(tag, text, source)

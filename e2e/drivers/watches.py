@@ -16,7 +16,7 @@ class Watch:
         self._words = ["kubectl", "-n", namespace, "get", *what]
         self.events = 0
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         self._process = subprocess.Popen(
             [*self._words, "--watch", "--output-watch-events", "-o", "json"],
             stdout=subprocess.PIPE,

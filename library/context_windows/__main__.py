@@ -20,7 +20,7 @@ def main() -> None:
         command.run(parser.parse_args())
     except WindowError as error:
         sys.exit(error.message)
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         sys.exit(130)
 
 

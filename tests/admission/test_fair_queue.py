@@ -46,7 +46,7 @@ class Loop:
         self._due = sorted(requests)
         self._requests: dict[Ticket, Request] = {}
 
-    def run(self, until_s: float) -> "Loop":
+    def run(self, until_s: float) -> Loop:
         while self.now_s < until_s and (self._due or self._requests):
             if not self.queue.is_busy and self._due:
                 self.now_s = max(self.now_s, self._due[0].due_s)

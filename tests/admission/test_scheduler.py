@@ -29,7 +29,7 @@ class Work:
         self.steps: list[str] = []
         self.admission = Admission(clock=lambda: len(self.steps) * SLICE_S * 1.01)
 
-    def start(self, client: str, steps: int = 1) -> "asyncio.Task[None]":
+    def start(self, client: str, steps: int = 1) -> asyncio.Task[None]:
         return asyncio.create_task(self._request(client, steps))
 
     async def _request(self, client: str, steps: int) -> None:

@@ -31,14 +31,14 @@ from support.nodes.processes import FAST, RunningNode, run_command, running_node
 RESTORE = ("archive", "restore", "--quiet")
 
 
-def restore(node: RunningNode, dsn: str, *more: str) -> "subprocess.CompletedProcess[bytes]":
+def restore(node: RunningNode, dsn: str, *more: str) -> subprocess.CompletedProcess[bytes]:
     return run_command(
         *RESTORE, "--url", node.url, *more, timeout_s=300, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
     )
 
 
 @pytest.fixture(scope="module")
-def lost(server: PostgresServer, tmp_path_factory: pytest.TempPathFactory) -> "Lost":
+def lost(server: PostgresServer, tmp_path_factory: pytest.TempPathFactory) -> Lost:
     """A lost cluster, of which only the archive is left."""
     query(server.dsn, "CREATE DATABASE lost")
     dsn = server.dsn.replace("/postgres?", "/lost?")

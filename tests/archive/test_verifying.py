@@ -14,13 +14,13 @@ from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, run_command, running_node
 
 
-def verify(node: RunningNode, dsn: str, *more: str) -> "subprocess.CompletedProcess[bytes]":
+def verify(node: RunningNode, dsn: str, *more: str) -> subprocess.CompletedProcess[bytes]:
     return run_command(
         "archive", "verify", "--quiet", "--url", node.url, *more, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn
     )
 
 
-def table(done: "subprocess.CompletedProcess[bytes]") -> list[tuple[str, str, str]]:
+def table(done: subprocess.CompletedProcess[bytes]) -> list[tuple[str, str, str]]:
     """The differences as (kind, context, description)."""
     lines = done.stdout.decode().splitlines()
     assert lines[-1].startswith("Compared "), done.stderr

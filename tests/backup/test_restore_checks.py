@@ -64,7 +64,7 @@ def changed(value: Any, rng: Random) -> Any:
     if isinstance(value, bytes):
         try:
             return msgspec.msgpack.encode(changed(msgspec.msgpack.decode(value), rng))
-        except (msgspec.MsgspecError, UnicodeDecodeError, TypeError, OverflowError):
+        except msgspec.MsgspecError, UnicodeDecodeError, TypeError, OverflowError:
             return value[:-1]
     return "other" if isinstance(value, str) else [0]
 

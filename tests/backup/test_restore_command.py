@@ -68,7 +68,7 @@ def test_a_restore_continues_after_kills_of_the_command_a_node_and_the_s3_server
             words = [*COMMAND, "backup", "restore", DESTINATION, "--json"]
             words += ["--url", f"http://127.0.0.1:{proxy.port}"]
 
-            def halted_restore(after_bytes: int) -> "subprocess.Popen[bytes]":
+            def halted_restore(after_bytes: int) -> subprocess.Popen[bytes]:
                 cuts = proxy.cuts
                 proxy.cut_after(after_bytes)
                 process = subprocess.Popen(

@@ -57,7 +57,7 @@ def get(node: RunningNode, path: str) -> Any:
 
 def imported(
     node: RunningNode, *arguments: str, stdin: bytes = b""
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     return run_command("import", *arguments, "--url", node.url, stdin=stdin)
 
 

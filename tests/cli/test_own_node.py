@@ -121,7 +121,7 @@ def test_the_kubectl_plugin_runs_commands_in_a_ready_pod(
     commands = Path(shutil.which("python3") or "").parent
     path = f"{tmp_path}:{Path(os.sys.executable).parent}:{commands}:{os.environ['PATH']}"
 
-    def plugin(*words: str) -> "subprocess.CompletedProcess[str]":
+    def plugin(*words: str) -> subprocess.CompletedProcess[str]:
         more = clean_environment(
             PATH=path, CALLS=str(tmp_path / "calls"), **environment(node, folder)
         )

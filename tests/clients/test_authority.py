@@ -74,7 +74,7 @@ def test_the_typescript_client_trusts_the_authority(url: str) -> None:
     if missing := build_client():
         skip_outside_ci(missing)
 
-    def run(authority: str) -> "subprocess.CompletedProcess[str]":
+    def run(authority: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             ["node", "--input-type=module", "--eval", APP],
             cwd=CLIENT,

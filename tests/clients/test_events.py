@@ -21,7 +21,7 @@ QUESTION = {"id": "q", "role": "user", "content": "Oslo?"}
 
 
 @pytest.fixture
-def words(chat: Context) -> "Iterator[Queue[str | None]]":
+def words(chat: Context) -> Iterator[Queue[str | None]]:
     """What the model says to `QUESTION`. None ends its answer."""
     words: Queue[str | None] = Queue()
     reply = chat.respond(QUESTION, lambda window: iter(words.get, None))
@@ -30,7 +30,7 @@ def words(chat: Context) -> "Iterator[Queue[str | None]]":
     reply.result()
 
 
-def test_the_pieces_add_up_to_the_stored_text(chat: Context, words: "Queue[str | None]") -> None:
+def test_the_pieces_add_up_to_the_stored_text(chat: Context, words: Queue[str | None]) -> None:
     pieces: list[TextEvent] = []
     words.put("Cold 🥶")
     with closing(chat.events()) as events:

@@ -67,7 +67,7 @@ class App:
     async def answer(self, chat: Any, *arguments: Any, **options: Any) -> Any:
         return await self.call((await self.call(chat.respond, *arguments, **options)).result)
 
-    async def __aenter__(self) -> "App":
+    async def __aenter__(self) -> App:
         return self
 
     async def __aexit__(self, *_: object) -> None:

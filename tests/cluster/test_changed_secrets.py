@@ -49,14 +49,14 @@ class Machine:
         await self.may_respond.wait()
         return b"re: " + payload
 
-    async def ask(self, other: "Machine", payload: bytes = b"hello") -> bytes:
+    async def ask(self, other: Machine, payload: bytes = b"hello") -> bytes:
         return await self.transport.request(other.number, payload, 30.0)
 
     def set_secrets(self, *secrets: str) -> None:
         self.file.write_text("\n".join(secrets) + "\n")
         assert self.secrets.reload_if_changed()
 
-    def is_connected_by(self, other: "Machine", secret: str) -> bool:
+    def is_connected_by(self, other: Machine, secret: str) -> bool:
         """Whether all connections between the two use this secret."""
         keys = ClusterSecrets(None, secret).keys(ROOT)
         return all(

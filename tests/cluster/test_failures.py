@@ -81,7 +81,7 @@ def test_after_a_lost_quorum_reads_and_writes_are_refused(tmp_path: Path) -> Non
             try:
                 async with asyncio.timeout(10):
                     await append(last, "c", "refused")
-            except (ApiError, TimeoutError):
+            except ApiError, TimeoutError:
                 return True
             return False
 
@@ -271,10 +271,10 @@ def test_p11_a_wiped_node_votes_only_with_its_new_replica_ids(
 
     def record(self: MemberConnections, peer: PeerIdentity, payload: bytes) -> None:
         if payload[:1] == RAFT:
-            for _shard, message in msgspec.msgpack.decode(
+            for _shard, encoded in msgspec.msgpack.decode(
                 payload[1:], type=list[tuple[int, bytes]]
             ):
-                kind, sender, _to, _term = peek_message(message)
+                kind, sender, _to, _term = peek_message(encoded)
                 received.append(Received(peer.store, sender, kind))
         on_message(self, peer, payload)
 

@@ -28,7 +28,7 @@ def now_ms() -> int:
     return time.time_ns() // 10**6
 
 
-def compacting(node: NodeLife) -> "asyncio.Task[None]":
+def compacting(node: NodeLife) -> asyncio.Task[None]:
     compactors = Compactors(
         node.node.runs,
         node.service.compactions.compact,

@@ -30,7 +30,7 @@ def node(tmp_path: Path) -> Iterator[RunningNode]:
 
 def run(
     command: Sequence[str], provider: Provider, **extra: str
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     environment = clean_environment(**PYTHON.environment, **provider.environment, **extra)
     return subprocess.run(
         command,

@@ -202,7 +202,7 @@ async def test_cancelled_work_stops_after_its_current_step(monkeypatch: pytest.M
     monkeypatch.setattr(admission, "SLICE_S", 3600)
     has_begun, is_cancelled, done = threading.Event(), threading.Event(), list[int]()
 
-    def steps() -> Generator[None, None, None]:
+    def steps() -> Generator[None]:
         for step in range(3):
             has_begun.set()
             assert is_cancelled.wait(30)

@@ -126,7 +126,7 @@ def test_a_call_that_waits_too_long_fails_and_leaves_the_queue():
 def test_a_caller_who_stops_reading_loses_its_turn(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("context_gateway.upstream.call_queue.STALL_S", 0, raising=False)
 
-    async def call(prompt: Prompt) -> AsyncGenerator[str, None]:
+    async def call(prompt: Prompt) -> AsyncGenerator[str]:
         yield "First"
         yield "Last"
 

@@ -38,7 +38,7 @@ def test_the_policy_follows_the_script() -> None:
 @pytest.mark.full
 def test_the_pages_are_built_from_their_source(tmp_path: Path) -> None:
     if shutil.which("npm") is None:
-        skip_outside_ci("Node.js 20 or later, with npm, is not installed")
+        skip_outside_ci("Node.js 26 or later, with npm, is not installed")
     if missing := install(CONSOLE):
         skip_outside_ci(missing)
     for command in (["run", "check"], ["run", "build", "--", str(tmp_path)]):

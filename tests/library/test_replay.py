@@ -319,7 +319,7 @@ def test_a_session_of_pi_is_read_with_its_branches(tmp_path: Path) -> None:
     assert (chat.id, chat.head_seq, chat.left_out.total()) == ("s1", 4, 1)
 
 
-def replay(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+def replay(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "context_windows", "replay", *words]
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 

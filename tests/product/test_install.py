@@ -24,10 +24,10 @@ FIT = "from context_windows import fit; fit([{'role': 'user', 'content': 'Hi'}],
 @pytest.mark.parametrize(
     ("script", "names", "is_fit"),
     [
-        ("echo rustc 1.83.0", "cargo rustc cc", True),
+        ("echo rustc 1.96.0", "cargo rustc cc", True),
         ("echo rustc 1.100.0-nightly", "cargo rustc cc", True),
         ("echo rustc 1.63.0", "cargo rustc cc", False),
-        ("echo rustc 1.95.0", "cargo rustc", False),
+        ("echo rustc 1.96.0", "cargo rustc", False),
         ("echo rustup 1.99.0 has no default toolchain; exit 1", "cargo rustc cc", False),
         ("", "cc", False),
     ],
@@ -123,7 +123,7 @@ def test_the_files_of_a_release_run_the_quick_start(tmp_path: Path) -> None:
     subprocess.run(make, cwd=ROOT, env=clean_environment(), check=True)
     assert f"image: {image}\n" in (tmp_path / "install.yaml").read_text()
     library, client, server = sorted(tmp_path.glob("*.whl"))
-    assert re.search("-cp311-abi3-(manylinux|macosx)", server.name)
+    assert re.search("-cp314-abi3-(manylinux|macosx)", server.name)
     for wheel in (library, client, server):
         with zipfile.ZipFile(wheel) as content:
             assert any(name.endswith("/licenses/LICENSE") for name in content.namelist())

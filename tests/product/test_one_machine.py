@@ -86,14 +86,15 @@ def machine(clone: Path) -> Iterator[Machine]:
     (programs := ROOT / "build/programs").mkdir(parents=True, exist_ok=True)
     with booted(ROOT, {clone: ROOT, programs: programs, clone / "cargo": CARGO}) as machine:
         # The units cannot use a Python in a home folder.
-        machine.shell("ln -s /usr/bin/python3 /run/bin/")
+        machine.shell(f"cp -a {python_folder().parent} /opt/our-python")
+        machine.shell("ln -s /opt/our-python/bin/python3 /run/bin/")
         yield machine
         print(machine.shell("journalctl --lines=100"))  # pytest shows it after a failure.
 
 
 @pytest.fixture
 def image(machine: Machine, clone: Path) -> None:
-    """Gives the machine `docker` and the image. That is built on Debian's Python, as in the
+    """Gives the machine `docker` and the image. That is built on a stand-in, as in the
     end-to-end tests, so that no registry is needed."""
     if not (archive := clone / "image.tar").exists():
         machine.shell("ls build/wheel/*.whl || make wheel", online=True)
@@ -108,8 +109,12 @@ def image(machine: Machine, clone: Path) -> None:
     """)
 
 
+def python_folder() -> Path:
+    return tool("programs").install("oldest-python")
+
+
 def build_image(clone: Path, archive: Path) -> None:
-    text, debian = (ROOT / "Dockerfile").read_text(), "python:3.11-slim-bookworm"
+    text, debian = (ROOT / "Dockerfile").read_text(), "python:3.14-slim-bookworm"
     for name, value in (("BASE", debian), ("BUILDER", debian), ("WHEEL", "given")):
         text = re.sub(rf"(?m)^ARG {name}=.*$", f"ARG {name}={value}", text)
     (clone / "Dockerfile").write_text(text)
@@ -118,7 +123,7 @@ def build_image(clone: Path, archive: Path) -> None:
     localkube = [sys.executable, str(ROOT / "e2e/localkube/localkube.py"), f"--work={work}"]
     with (work / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # The end-to-end tests use the same storage.
-        subprocess.run([*localkube, "base-image"], check=True)
+        subprocess.run([*localkube, "base-image", python_folder().parent], check=True)
         build = [*localkube, "build-image", "--tag=contextstore:one-machine", str(clone)]
         shutil.move(subprocess.check_output(build, text=True).splitlines()[-1], archive)
 

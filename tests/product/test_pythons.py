@@ -24,8 +24,6 @@ READING_TEXT = (
 )
 """The tests of the code with the most regular expressions."""
 
-POSSESSIVE_GROUP_END = re.compile(r"(?<!\()\)([*+?]|\{[^}]*\})\+")
-
 
 @pytest.fixture(params=OTHER_PYTHONS, ids=lambda python: python.name)
 def python(request: pytest.FixtureRequest) -> Environment:
@@ -50,16 +48,16 @@ def test_w5_replicas_with_different_pythons_agree(python: Environment) -> None:
 def test_readme_names_the_pythons_that_are_tested() -> None:
     programs = tool("programs").PROGRAMS
     oldest, newest = (re.findall(r"3\.\d+", programs[each.name].specs[0]) for each in OTHER_PYTHONS)
-    assert f"Python {oldest[0]} to {newest[0]}" in (ROOT / "README.md").read_text("utf-8")
+    assert f"Python {oldest[0]} or {newest[0]}" in (ROOT / "README.md").read_text("utf-8")
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("pythons", "chosen"),
     [
-        ({"python3": 15, "python3.11": 11}, "python3"),
-        ({"python3": 16, "python3.11": 11}, "python3.11"),
-        ({"python3": 9, "python3.15": 15}, "python3.15"),
+        ({"python3": 15, "python3.14": 14}, "python3"),
+        ({"python3": 16, "python3.14": 14}, "python3.14"),
+        ({"python3": 13, "python3.15": 15}, "python3.15"),
         ({"python3": 16}, None),
     ],
 )
@@ -81,28 +79,3 @@ def test_make_prefers_a_tested_python_and_says_if_there_is_none(
     )
 
     assert (f"{chosen} was chosen" if chosen else "none of the Pythons that we test") in done.stderr
-
-
-@pytest.mark.slow
-def test_no_pattern_repeats_a_plain_group_possessively() -> None:
-    """Before Python 3.11.5, `(?:…)*+` keeps the text of a repetition that failed halfway
-    (https://github.com/python/cpython/issues/106052). `(?>…)*+` is correct on every release."""
-    found = [
-        f"{file.relative_to(ROOT)}: {line.strip()}"
-        for folder in ("node", "gateway", "operator", "clients/python", "library")
-        for file in (ROOT / folder).rglob("*.py")
-        for line in file.read_text("utf-8").splitlines()
-        for repeat in POSSESSIVE_GROUP_END.finditer(line)
-        if not _group_before(line, repeat.start()).startswith("(?>")
-    ]
-    assert not found
-
-
-def _group_before(pattern: str, end: int) -> str:
-    """The group whose closing bracket is at `end`, as far as this line has it."""
-    depth = 0
-    for start in range(end, -1, -1):
-        depth += {")": 1, "(": -1}.get(pattern[start], 0)
-        if not depth:
-            return pattern[start : end + 1]
-    return ""

@@ -38,7 +38,7 @@ def test_a_caller_that_responds_before_its_data_is_durable_is_detected() -> None
         faults = FaultRun(seed, hasty=True)
         try:
             faults.run(4_000)
-        except (Broken, ReplicaPanicked):
+        except Broken, ReplicaPanicked:
             found += 1
     assert found >= 10
 

@@ -124,7 +124,7 @@ class Writers:
             for name in self.acknowledged
         ]
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         return self

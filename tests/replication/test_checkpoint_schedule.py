@@ -36,7 +36,7 @@ class Databases:
             self.sizes[shard] = 0
         self.turns.append(due)
 
-    def run(self, rounds: int) -> "Databases":
+    def run(self, rounds: int) -> Databases:
         for _ in range(rounds):
             self.round()
         return self

@@ -131,7 +131,7 @@ def test_serve_logs_json_events(tmp_path: Path) -> None:
     assert events.index("ready") < events.index("stopping") < events.index("stopped")
 
 
-def one_sentence(result: "subprocess.CompletedProcess[bytes]") -> str:
+def one_sentence(result: subprocess.CompletedProcess[bytes]) -> str:
     """The error message of a failed start, which has exit code 2 and prints no traceback."""
     text = result.stderr.decode()
     assert result.returncode == 2, text
@@ -294,7 +294,7 @@ def test_s4_a_stopping_node_finishes_its_current_requests(tmp_path: Path) -> Non
             try:
                 while True:
                     acknowledged.append(append(node))
-            except (urllib.error.URLError, ConnectionError, AssertionError):
+            except urllib.error.URLError, ConnectionError, AssertionError:
                 pass  # refused after the node closed
             except BaseException as error:
                 broken.append(error)

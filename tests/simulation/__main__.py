@@ -30,7 +30,7 @@ traces of a run that depends on such an order differ."""
 EVENTS = 20_000
 
 
-def worker(words: list[str], hash_seed: str) -> "subprocess.Popen[str]":
+def worker(words: list[str], hash_seed: str) -> subprocess.Popen[str]:
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
     command = [sys.executable, "-m", "simulation", *words]
     return subprocess.Popen(
@@ -43,13 +43,13 @@ def worker(words: list[str], hash_seed: str) -> "subprocess.Popen[str]":
 
 
 def read_lines(
-    processes: list["subprocess.Popen[str]"],
-) -> Generator[tuple[int, dict[str, Any] | None], None, None]:
+    processes: list[subprocess.Popen[str]],
+) -> Generator[tuple[int, dict[str, Any] | None]]:
     """Yield (index of the process in the list, parsed line), with None for its end. Kills the
     processes when the caller stops."""
     received: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
 
-    def read(index: int, process: "subprocess.Popen[str]") -> None:
+    def read(index: int, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         with process.stdout:
             for line in process.stdout:

@@ -52,7 +52,7 @@ async def _touch(clients: Clients, world: World, context_id: str) -> None:
                 world.lives[number % len(world.lives)],
                 lambda service: service.appends.append(context_id, one),
             )
-        except (NotSent, Lost, ApiError):
+        except NotSent, Lost, ApiError:
             await asyncio.sleep(0.1)
         else:
             return
@@ -133,7 +133,7 @@ async def _history(clients: Clients, life: Life, context_id: str) -> list[bytes]
             ]
         except ContextNotFound:
             return []
-        except (NotSent, Lost, ApiError):
+        except NotSent, Lost, ApiError:
             await asyncio.sleep(0.1)
     clients.validator.fail(
         "LIVENESS", f"{life.name} does not return {context_id} although all faults have ended"

@@ -75,7 +75,7 @@ class Question:
     life: Life
     process: Any
     asked: float
-    task: "asyncio.Task[Any]"
+    task: asyncio.Task[Any]
     was_paused: bool = False
 
 
@@ -308,7 +308,7 @@ class Clients:
                 last = seen = page.last_seq
         except ContextNotFound:
             pass
-        except (NotSent, Lost):
+        except NotSent, Lost:
             return
         except ApiError as error:
             self.validator.mark(f"a read was refused: {error.code}")
@@ -393,7 +393,7 @@ class Clients:
         ]
         try:
             await self.ask(self._someone(chosen), chosen.choice(moves + appends * 4))
-        except (NotSent, Lost, ApiError):
+        except NotSent, Lost, ApiError:
             return
 
     async def _fork(self, service: Service, context: str, request: Fork) -> None:
@@ -433,7 +433,7 @@ class Clients:
                 return [(one["seq"], one["parts"][0]["text"].split()[0]) for one in messages]
             except ContextNotFound:
                 return []
-            except (NotSent, Lost, ApiError):
+            except NotSent, Lost, ApiError:
                 await asyncio.sleep(0.1)
         self.validator.fail(
             "LIVENESS", f"{life.name} does not return {context} although all faults have ended"

@@ -40,7 +40,7 @@ class ShardModel:
         found = self.entries.get(index)
         return None if found is None else found[0]
 
-    def copy(self) -> "ShardModel":
+    def copy(self) -> ShardModel:
         return ShardModel(
             self.replica_id,
             self.generation,

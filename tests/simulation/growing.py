@@ -35,7 +35,7 @@ class GrowingMessages:
     """The growing messages of all clients. `forms` has the newest acknowledged form of each
     message, by context and seq."""
 
-    def __init__(self, clients: "Clients") -> None:
+    def __init__(self, clients: Clients) -> None:
         self._clients = clients
         self._validator = clients.validator
         self._names = 0
@@ -74,7 +74,7 @@ class GrowingMessages:
                 result = await clients.ask(
                     life, lambda service: service.appends.append(context, request)
                 )
-            except (IdempotencyConflict, VersionConflict):
+            except IdempotencyConflict, VersionConflict:
                 validator.mark("a sealed message refused to grow")
                 return False
             except ApiError:
@@ -126,7 +126,7 @@ class GrowingMessages:
             for life in self._clients.world.lives:
                 self.check(life.name, context, await self._history(life, context), known)
 
-    async def _history(self, life: "Life", context: str) -> Sequence[bytes]:
+    async def _history(self, life: Life, context: str) -> Sequence[bytes]:
         for _ in range(40):
             try:
                 page = await self._clients.ask(

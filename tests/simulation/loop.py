@@ -19,7 +19,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any
 from zlib import crc32
 
-OWNER: ContextVar["Process | None"] = ContextVar("owner", default=None)
+OWNER: ContextVar[Process | None] = ContextVar("owner", default=None)
 """The process that runs now."""
 
 BEGIN_S = 1000.0
@@ -33,7 +33,7 @@ class Process:
     """A simulated process, which is killed or paused as a whole. Its death calls each function in
     `on_death` once."""
 
-    def __init__(self, loop: "SimulatedLoop", name: str) -> None:
+    def __init__(self, loop: SimulatedLoop, name: str) -> None:
         self.name = name
         self.is_dead = False
         self.is_paused = False
@@ -43,7 +43,7 @@ class Process:
         self.context: Context = copy_context()
         self.context.run(OWNER.set, self)
 
-    def spawn(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run a coroutine in this process."""
         return self._loop.create_task(work, context=self.context.copy())
 
@@ -128,7 +128,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
     ) -> events.TimerHandle:
         return self.call_at(self._now_s + delay, callback, *args, context=context)
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":  # type: ignore[override]
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         """Run `func` in one piece, up to 2 ms later, instead of in a thread."""
         done: asyncio.Future[Any] = self.create_future()
 
@@ -178,7 +178,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         if process in self._runnable:
             self._runnable.remove(process)
 
-    def keep(self, task: "asyncio.Task[Any]") -> None:
+    def keep(self, task: asyncio.Task[Any]) -> None:
         """Keep a reference to a task until it or the run ends."""
         self._tasks.append(task)
         if len(self._tasks) > 2 * self._tasks_left + 1_000:
@@ -240,7 +240,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
 
 def _make_task(
     loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any], **options: Any
-) -> "asyncio.Task[Any]":
+) -> asyncio.Task[Any]:
     # Python 3.14 also gives the options that older versions set themselves, such as the name.
     task = asyncio.Task(work, loop=loop, **options)
     # Tasks of dead processes never end. The loop keeps them, as destroying one would run its

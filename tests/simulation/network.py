@@ -41,15 +41,15 @@ class NetworkFaults:
 class _Link:
     """A connection from `source` to a node, or the attempt to open one."""
 
-    source: "SimulatedTransport"
+    source: SimulatedTransport
     node: int
     host: str
     port: int
     store: str
-    target: "SimulatedTransport | None" = None
+    target: SimulatedTransport | None = None
     as_seen: PeerIdentity | None = None
     is_over: bool = False
-    waiting: dict["asyncio.Future[bytes]", None] = field(default_factory=dict)
+    waiting: dict[asyncio.Future[bytes], None] = field(default_factory=dict)
     """Pending requests. A dictionary keeps their order; the order of a set would differ between
     runs."""
     last_arrival: float = 0.0
@@ -179,7 +179,7 @@ class SimulatedTransport(Transport):
         target.process.on_death.append(lambda: self._notice_death(link, target))
         self._peer(link.node, True)
 
-    def _reach(self, host: str, port: int, store: str) -> "SimulatedTransport | None":
+    def _reach(self, host: str, port: int, store: str) -> SimulatedTransport | None:
         network = self.network
         target = network.listening.get((host, port))
         if target is None or target.is_closed or target.process.is_dead or target.process.is_paused:
@@ -192,12 +192,12 @@ class SimulatedTransport(Transport):
         )
         return None if is_strange else target
 
-    def _notice_death(self, link: _Link, target: "SimulatedTransport") -> None:
+    def _notice_death(self, link: _Link, target: SimulatedTransport) -> None:
         """The peer's kernel closes the connections of a dead process."""
         if link.target is target:
             self._later(self.network.delay_s(), self._lose, link, target)
 
-    def _lose(self, link: _Link, target: "SimulatedTransport") -> None:
+    def _lose(self, link: _Link, target: SimulatedTransport) -> None:
         if link.is_over or link.target is not target:
             return
         link.target = None
@@ -323,7 +323,7 @@ class SimulatedTransport(Transport):
         self,
         link: _Link,
         payload: bytes,
-        response: "asyncio.Future[bytes]",
+        response: asyncio.Future[bytes],
     ) -> None:
         if self.is_closed or not self.network.passes(link.source.host, self.host):
             return
@@ -334,7 +334,7 @@ class SimulatedTransport(Transport):
         self.running[task] = None
         task.add_done_callback(lambda task: self.running.pop(task, None))
 
-    async def _serve(self, link: _Link, payload: bytes, response: "asyncio.Future[bytes]") -> None:
+    async def _serve(self, link: _Link, payload: bytes, response: asyncio.Future[bytes]) -> None:
         assert link.as_seen is not None
         try:
             end = partial(response.set_result, await self._request(link.as_seen, payload))

@@ -47,7 +47,7 @@ class Chat:
 class PrivateChats:
     """The chats of all clients."""
 
-    def __init__(self, clients: "Clients") -> None:
+    def __init__(self, clients: Clients) -> None:
         self._clients = clients
         self._validator = clients.validator
         self._chats: list[Chat] = []

@@ -105,7 +105,7 @@ def _simulate(seed: int, events: int, log: Callable[[str], None] | None, turns: 
     return seen
 
 
-def _unraisable(raised: "sys.UnraisableHookArgs") -> None:
+def _unraisable(raised: sys.UnraisableHookArgs) -> None:
     """Ignore errors from the connections and coroutines of dead processes; report all others."""
     if not any(
         each in str(raised.exc_value)
@@ -161,7 +161,7 @@ async def _run(world: World, validator: Validator, events: int, turns: bool) -> 
     return clients
 
 
-def _report_error(loop: SimulatedLoop, task: "asyncio.Task[Any]") -> None:
+def _report_error(loop: SimulatedLoop, task: asyncio.Task[Any]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         loop.call_exception_handler({"message": f"{task.get_name()} failed", "exception": error})
 

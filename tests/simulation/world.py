@@ -66,7 +66,7 @@ class DiskPace:
     slow_share: float = 0.01
     slow_s: float = 0.1
 
-    def set(self, other: "DiskPace") -> None:
+    def set(self, other: DiskPace) -> None:
         self.usual_s, self.slow_share, self.slow_s = other.usual_s, other.slow_share, other.slow_s
 
 
@@ -130,7 +130,7 @@ class Life:
     """A machine: its disk, and the process that runs on it, if any."""
 
     def __init__(
-        self, world: "World", index: int, store: int = 0, files: dict[str, bytes] | None = None
+        self, world: World, index: int, store: int = 0, files: dict[str, bytes] | None = None
     ) -> None:
         self.world = world
         self.index = index
@@ -296,7 +296,7 @@ class Life:
         self.node = None
         self.is_ready = False
 
-    def run(self, work: Any) -> "asyncio.Task[Any]":
+    def run(self, work: Any) -> asyncio.Task[Any]:
         """Run a coroutine in this machine's process."""
         assert self.process is not None
         return self.process.spawn(work)
@@ -402,7 +402,7 @@ class World:
             disk.close()
 
 
-def settle(response: "asyncio.Future[Any]", result: Any, error: Exception | None) -> None:
+def settle(response: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
     """Set the result or the error of a future, unless its caller has given up."""
     if response.done():
         return

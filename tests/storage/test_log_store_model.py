@@ -101,7 +101,7 @@ class LogStoreMachine(RuleBasedStateMachine):
         shutil.rmtree(self.directory)
 
 
-def to_model(view: dict[int, "object"]) -> Model:
+def to_model(view: dict[int, object]) -> Model:
     from support.disks.log_model import Replica, Shard
 
     model = Model()

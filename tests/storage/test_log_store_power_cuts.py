@@ -116,7 +116,7 @@ def test_without_syncs_the_same_run_loses_committed_batches() -> None:
         committed, attempted = run_until_power_cut(disk, rng, "OFF")
         try:
             found = recovered_after_power_cut(disk, rng)
-        except (StorageError, apsw.Error):
+        except StorageError, apsw.Error:
             found = {}
         disk.close()
         lost += found not in (committed, attempted)

@@ -338,7 +338,7 @@ def test_p6_a_power_cut_during_an_install_leaves_the_old_state_or_the_new_one() 
                 incoming.add(number, chunk)
             await target.node.store.install_snapshot(incoming, replica_id)
             is_installed = True
-        except (StorageError, Unavailable, apsw.Error):
+        except StorageError, Unavailable, apsw.Error:
             assert not disk.has_power
         await target.kill()
         again = on(disk.after_power_cut(rng), rng)

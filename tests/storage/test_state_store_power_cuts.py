@@ -104,7 +104,7 @@ def test_without_syncs_a_power_cut_loses_checkpointed_state() -> None:
             store = open_state(disk.after_power_cut(rng))
             broken += not life.is_kept_by(store)
             store.close()
-        except (StorageError, KeyError, TypeError, ValueError):
+        except StorageError, KeyError, TypeError, ValueError:
             broken += 1
     assert broken >= 5
 

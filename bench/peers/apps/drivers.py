@@ -230,7 +230,7 @@ def home(programs: str) -> Iterator[Home]:
 def python_programs(name: str) -> str:
     """Installs the environment of a folder here, and returns its PATH."""
     lock = f"bench/peers/apps/{name}/requirements.lock"
-    environment = Environment(f"peers/apps/{name}", lock, "oldest-python")
+    environment = Environment(f"peers/apps/{name}", lock, "apps-python")
     NPM.parent.mkdir(parents=True, exist_ok=True)
     environment.install()
     return str(environment.folder / "bin")
@@ -238,7 +238,7 @@ def python_programs(name: str) -> str:
 
 def npm_programs() -> str:
     """Installs the packages of package-lock.json, and returns their PATH."""
-    node = tool("programs").install("node")  # Qwen Code needs Node.js 22.
+    node = tool("programs").install("node")
     lock, installed = HERE / "package-lock.json", NPM / "installed.json"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         print("installing the apps of npm into build/ (only once, 1.2 GB)", file=sys.stderr)

@@ -15,7 +15,7 @@ from contextlib import aclosing
 from copy import deepcopy
 from functools import partial
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, Unpack, overload
 from urllib.parse import urlencode
 
 import anyio
@@ -94,10 +94,6 @@ from contextstore.formats import (
 from contextstore.policies import Policy
 from contextstore.responding import AsyncReply, AsyncResponder
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
 PAGE = 500
 """The number of messages to fetch per request when iterating over a chat's history."""
 
@@ -187,7 +183,7 @@ class AsyncStore:
         instructions: Instructions | EllipsisType | None = ...,
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
-    ) -> "AsyncContext":
+    ) -> AsyncContext:
         """Return a handle for one conversation. No request is sent, because a context is created by
         its first message.
 
@@ -242,8 +238,8 @@ class AsyncStore:
         id: str,
         user: UserId | None,
         access: Literal["read", "follow", "write", "create"] = "write",
-        **settings: "Unpack[ChatSettings]",
-    ) -> "AsyncContext":
+        **settings: Unpack[ChatSettings],
+    ) -> AsyncContext:
         """Return a chat for one of your users: its owner, who is the `user` in its metadata, or a
         member. Every call of this handle gets only what that user may have.
 
@@ -347,7 +343,7 @@ class AsyncStore:
         status: str = "active",
         turn: Sequence[TurnState] = (),
         newest_first: bool = False,
-    ) -> AsyncGenerator[ContextInfo, None]:
+    ) -> AsyncGenerator[ContextInfo]:
         """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
 
         async for info in store.list(user=42):
@@ -506,7 +502,7 @@ class AsyncStore:
 
     async def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
-    ) -> AsyncGenerator[dict[str, Any], None]:
+    ) -> AsyncGenerator[dict[str, Any]]:
         """Export a user's contexts, each with all its `messages` (`GET /export`).
 
         Select the contexts by an id `prefix`, by `metadata`, or by both. Saved as JSON Lines, the
@@ -545,7 +541,7 @@ class AsyncStore:
         request_id: str | None = None,
         context_id: str | None = None,
         since: str | None = None,
-    ) -> AsyncGenerator[AuditEvent, None]:
+    ) -> AsyncGenerator[AuditEvent]:
         """Iterate over the audit trail of erasures and administrative calls, newest first (`GET
         /audit`).
 
@@ -597,7 +593,7 @@ class AsyncStore:
         is_json = response.headers.get("Content-Type", "").startswith("application/json")
         return response.json() if is_json else response.body
 
-    async def download(
+    async def download[T](
         self,
         path: str,
         read: Callable[[AsyncIterator[bytes]], Awaitable[T]],
@@ -637,7 +633,7 @@ class AsyncStore:
         await self._transport.close()
         self._is_closed = True
 
-    async def __aenter__(self) -> "AsyncStore":
+    async def __aenter__(self) -> AsyncStore:
         if self._is_closed and self._http is None:  # Tests start a web app's lifespan many times.
             self._open()
         return self
@@ -645,7 +641,7 @@ class AsyncStore:
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         await self.close()
 
-    async def _run(self, steps: Steps[T]) -> T:
+    async def _run[T](self, steps: Steps[T]) -> T:
         """Run one API call, and return its result. The call is a generator that yields
         instructions, such as sending a request or sleeping, and this method performs that I/O."""
         outcome: Response | Lost | None = None
@@ -759,26 +755,26 @@ class AsyncContext:
 
     @overload
     async def window(
-        self, format: Literal["openai"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["openai"], **options: Unpack[WindowOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     async def window(
-        self, format: Literal["openai-responses"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["openai-responses"], **options: Unpack[WindowOptions]
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     async def window(
-        self, format: Literal["anthropic"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["anthropic"], **options: Unpack[WindowOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     async def window(
-        self, format: Literal["gemini"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["gemini"], **options: Unpack[WindowOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     async def window(
-        self, format: Literal["bedrock"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["bedrock"], **options: Unpack[WindowOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
-    async def window(self, format: str, **options: "Unpack[WindowOptions]") -> Window[Any]: ...
+    async def window(self, format: str, **options: Unpack[WindowOptions]) -> Window[Any]: ...
     async def window(
         self,
         format: str,
@@ -826,27 +822,27 @@ class AsyncContext:
 
     @overload
     async def step(
-        self, format: Literal["openai"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["openai"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     async def step(
-        self, format: Literal["openai-responses"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["openai-responses"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     async def step(
-        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["anthropic"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     async def step(
-        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["gemini"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     async def step(
-        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["bedrock"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
     async def step(
-        self, format: str, *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: str, *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[Any]: ...
     async def step(
         self,
@@ -1050,7 +1046,7 @@ class AsyncContext:
         if_busy: IfBusy = "wait",
         recall: bool | None = None,
         answer_s: float = 600.0,
-    ) -> Entering["AsyncTurn"]:
+    ) -> Entering[AsyncTurn]:
         """Store a question and begin its turn. See `AsyncTurn` for an example.
 
         A chat runs one turn at a time, so this waits while another worker is answering. The next
@@ -1117,7 +1113,7 @@ class AsyncContext:
         newest_first: bool = False,
         branch: Branch = "active",
         media: Media = "inline",
-    ) -> AsyncGenerator[dict[str, Any], None]:
+    ) -> AsyncGenerator[dict[str, Any]]:
         """Iterate over the chat's messages, fetching them page by page. A context that does not
         exist yet has no messages.
 
@@ -1229,9 +1225,7 @@ class AsyncContext:
         """Return the message with this id or seq, from any branch. Raises `NotFound`."""
         return parse_message(await self._store._run(self._calls.message(name, media)))
 
-    async def events(
-        self, after_seq: int = 0, *, media: Media = "inline"
-    ) -> AsyncGenerator[Event, None]:
+    async def events(self, after_seq: int = 0, *, media: Media = "inline") -> AsyncGenerator[Event]:
         """Yield the messages after `after_seq`, and then everything that happens in the chat.
 
             async for event in chat.events():
@@ -1276,7 +1270,7 @@ class AsyncContext:
         served = await self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
         return Served(self._relayed(served.body), served.status, served.headers)
 
-    async def _relayed(self, relay: Relay | Download | bytes) -> AsyncGenerator[bytes, None]:
+    async def _relayed(self, relay: Relay | Download | bytes) -> AsyncGenerator[bytes]:
         if isinstance(relay, bytes):
             yield relay
             return
@@ -1305,7 +1299,7 @@ class AsyncContext:
         format: str = "parts",
         *,
         media: Media = "inline",
-    ) -> AsyncGenerator[dict[str, Any], None]:
+    ) -> AsyncGenerator[dict[str, Any]]:
         """Yield the messages after `after_seq` as dicts, and then each new or changed one.
 
         `events` also reports edits, erasures and the state of the turn. For a page, use `serve`.
@@ -1327,7 +1321,7 @@ class AsyncContext:
             self._calls.view,
         )
 
-    async def _frames(self, follower: Follower) -> AsyncGenerator[Frame, None]:
+    async def _frames(self, follower: Follower) -> AsyncGenerator[Frame]:
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
             step = follower.request()
@@ -1449,7 +1443,7 @@ class AsyncContext:
         *,
         id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
-    ) -> "AsyncContext":
+    ) -> AsyncContext:
         """Copy this chat, up to a given message, into a new context (`POST /contexts/{id}/fork`).
         To edit a question within this context, see `append`.
 
@@ -1740,30 +1734,30 @@ class AsyncTurn:
 
     @overload
     async def step(
-        self, format: Literal["openai"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["openai"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     async def step(
         self,
         format: Literal["openai-responses"],
         *messages: Any,
-        **options: "Unpack[ReadOptions]",
+        **options: Unpack[ReadOptions],
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     async def step(
-        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["anthropic"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     async def step(
-        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["gemini"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     async def step(
-        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["bedrock"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
     async def step(
-        self, format: str, *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: str, *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[Any]: ...
     async def step(
         self,
@@ -1799,7 +1793,7 @@ class AsyncTurn:
         """
         await self._leave(None)
 
-    async def _begin(self, question: Any, read: WindowRead | None, options: Any) -> "AsyncTurn":
+    async def _begin(self, question: Any, read: WindowRead | None, options: Any) -> AsyncTurn:
         try:
             await self._store._run(self._calls.ask(question, read, options))
             await self._store._run(self._calls.wait())
@@ -1813,7 +1807,7 @@ class AsyncTurn:
         with anyio.CancelScope(shield=True):  # Starlette cancels every await after a disconnect.
             await self._store._run(self._calls.leave(error))
 
-    async def __aenter__(self) -> "AsyncTurn":
+    async def __aenter__(self) -> AsyncTurn:
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> bool | None:

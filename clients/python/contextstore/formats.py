@@ -6,13 +6,7 @@
 Fields such as `messages` are lists of `Any`, so that this module need not import the SDKs.
 """
 
-import sys
-from typing import Any, Literal
-
-if sys.version_info >= (3, 11):
-    from typing import NotRequired, TypedDict
-else:
-    from typing_extensions import NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 Format = Literal[
     "parts",

@@ -8,13 +8,7 @@ You can also pass just the name of a built-in strategy or of a stored policy. Th
 the values, and a wrong one raises `InvalidRequest`.
 """
 
-import sys
-from typing import Any, Literal, TypeAlias
-
-if sys.version_info >= (3, 11):
-    from typing import NotRequired, Required, TypedDict
-else:
-    from typing_extensions import NotRequired, Required, TypedDict
+from typing import Any, Literal, NotRequired, Required, TypedDict
 
 SIMPLE_STRATEGIES = ("auto", "last_n", "semantic", "manual")
 """The built-in strategies that need no config, so that an app can select them by name, as in
@@ -252,7 +246,7 @@ class PolicyRef(TypedDict):
     ref: str
 
 
-Policy: TypeAlias = (
+type Policy = (
     LastNPolicy
     | AutoPolicy
     | SemanticPolicy

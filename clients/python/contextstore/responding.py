@@ -26,7 +26,7 @@ from collections.abc import (
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, suppress
 from functools import cache
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from contextstore.core.answering import (
     Answer,
@@ -53,8 +53,6 @@ from contextstore.core.running_calls import RETURN_S
 from contextstore.core.tracing import untraced
 from contextstore.core.turns import HandOver, TurnCalls
 
-T = TypeVar("T")
-
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
 
@@ -76,7 +74,7 @@ class AsyncReply:
     def __init__(
         self,
         question_seq: int,
-        task: "asyncio.Task[Answer]",
+        task: asyncio.Task[Answer],
         sse: Callable[[], AsyncIterator[bytes]],
         stop: Callable[[], None],
     ) -> None:
@@ -105,7 +103,7 @@ class Reply:
     def __init__(
         self,
         question_seq: int,
-        answer: "Future[Answer]",
+        answer: Future[Answer],
         sse: Callable[[], Iterator[bytes]],
         stop: Callable[[], None],
     ) -> None:
@@ -129,11 +127,11 @@ class Reply:
 
 
 class _AsyncRun(Protocol):
-    async def __call__(self, steps: Steps[T]) -> T: ...
+    async def __call__[T](self, steps: Steps[T]) -> T: ...
 
 
 class _Run(Protocol):
-    def __call__(self, steps: Steps[T]) -> T: ...
+    def __call__[T](self, steps: Steps[T]) -> T: ...
 
 
 class AsyncResponder:
@@ -179,7 +177,7 @@ class AsyncResponder:
         task = self._spawn(_logged(work))
         return lambda: asyncio.shield(task)
 
-    def _spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def _spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         self._tasks.add(task := asyncio.create_task(work))
         task.add_done_callback(self._tasks.discard)
         return task
@@ -197,7 +195,7 @@ class AsyncResponder:
                 for late in (await asyncio.wait(self._tasks, timeout=timeout_s))[1]:
                     late.cancel()
 
-    async def _answer(self, run: _AsyncRun, job: Job, stored: "asyncio.Future[None]") -> Answer:
+    async def _answer(self, run: _AsyncRun, job: Job, stored: asyncio.Future[None]) -> Answer:
         turn, is_new, error = job.turn, False, None
         try:
             await run(turn.ask(job.question, job.read, job.begin_fields))
@@ -365,7 +363,7 @@ class Responder:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(max(0.0, until_s - time.monotonic()))
 
-    def _answer(self, run: _Run, job: Job, answer: "Future[Answer]") -> None:
+    def _answer(self, run: _Run, job: Job, answer: Future[Answer]) -> None:
         turn, is_new = job.turn, False
         error: BaseException | None = None
         # A thread cannot be cancelled, so another one ends the turn.
@@ -391,7 +389,7 @@ class Responder:
                     answer.set_result(job.answer(is_new, error))
             del self._jobs[threading.current_thread()]
 
-    def _give_up(self, run: _Run, job: Job, answer: "Future[Answer]") -> None:
+    def _give_up(self, run: _Run, job: Job, answer: Future[Answer]) -> None:
         error = _stalled(job)
         try:
             run(job.turn.leave(error))
@@ -461,7 +459,7 @@ def _finish_answers() -> None:
 
 
 def _next_work(
-    steps: Generator[Work, Any, None], result: Any = None, error: Exception | None = None
+    steps: Generator[Work, Any], result: Any = None, error: Exception | None = None
 ) -> Work | None:
     """Report how the last work went, and return the next, or None at the end."""
     try:
@@ -500,7 +498,7 @@ def _unless_cut(output: Output) -> Iterator[None]:
         output.cut()
 
 
-async def _raw_items(stream: Any) -> AsyncGenerator[Any, None]:
+async def _raw_items(stream: Any) -> AsyncGenerator[Any]:
     """Let text gather in the socket. Waking for each word costs as much as decoding it."""
     events, asked_s = RawEvents(), time.monotonic()
     async with aclosing(stream.response.aiter_bytes()) as pieces:
@@ -536,7 +534,7 @@ async def _run_async(job: Job, call: ToolCall) -> Returned:
         return Returned(error=error)
 
 
-async def _called(function: Callable[[T], Any], argument: T) -> Any:
+async def _called[T](function: Callable[[T], Any], argument: T) -> Any:
     """A plain function gets a thread, as in FastAPI, because it would block all other answers."""
     if inspect.iscoroutinefunction(function):
         return await function(argument)

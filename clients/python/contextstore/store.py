@@ -15,7 +15,7 @@ from contextlib import closing
 from copy import deepcopy
 from functools import partial
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, Unpack, overload
 from urllib.parse import urlencode
 
 from contextstore.core import history_tools, lists, searches, takeovers
@@ -91,10 +91,6 @@ from contextstore.formats import (
 from contextstore.policies import Policy
 from contextstore.responding import Reply, Responder
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-T = TypeVar("T")
 PAGE = 500
 """The number of messages to fetch per request when iterating over a chat's history."""
 
@@ -183,7 +179,7 @@ class Store:
         instructions: Instructions | EllipsisType | None = ...,
         tools: Tools | EllipsisType | None = ...,
         retention: str | EllipsisType | None = ...,
-    ) -> "Context":
+    ) -> Context:
         """Return a handle for one conversation. No request is sent, because a context is created by
         its first message.
 
@@ -238,8 +234,8 @@ class Store:
         id: str,
         user: UserId | None,
         access: Literal["read", "follow", "write", "create"] = "write",
-        **settings: "Unpack[ChatSettings]",
-    ) -> "Context":
+        **settings: Unpack[ChatSettings],
+    ) -> Context:
         """Return a chat for one of your users: its owner, who is the `user` in its metadata, or a
         member. Every call of this handle gets only what that user may have.
 
@@ -339,7 +335,7 @@ class Store:
         status: str = "active",
         turn: Sequence[TurnState] = (),
         newest_first: bool = False,
-    ) -> Generator[ContextInfo, None, None]:
+    ) -> Generator[ContextInfo]:
         """Iterate over the contexts, fetching them page by page. See `list_page` for the arguments.
 
         for info in store.list(user=42):
@@ -497,7 +493,7 @@ class Store:
 
     def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
-    ) -> Generator[dict[str, Any], None, None]:
+    ) -> Generator[dict[str, Any]]:
         """Export a user's contexts, each with all its `messages` (`GET /export`).
 
         Select the contexts by an id `prefix`, by `metadata`, or by both. Saved as JSON Lines, the
@@ -535,7 +531,7 @@ class Store:
         request_id: str | None = None,
         context_id: str | None = None,
         since: str | None = None,
-    ) -> Generator[AuditEvent, None, None]:
+    ) -> Generator[AuditEvent]:
         """Iterate over the audit trail of erasures and administrative calls, newest first (`GET
         /audit`).
 
@@ -586,7 +582,7 @@ class Store:
         is_json = response.headers.get("Content-Type", "").startswith("application/json")
         return response.json() if is_json else response.body
 
-    def download(
+    def download[T](
         self,
         path: str,
         read: Callable[[Iterator[bytes]], T],
@@ -626,7 +622,7 @@ class Store:
         self._transport.close()
         self._is_closed = True
 
-    def __enter__(self) -> "Store":
+    def __enter__(self) -> Store:
         if self._is_closed and self._http is None:  # Tests start a web app's lifespan many times.
             self._open()
         return self
@@ -634,7 +630,7 @@ class Store:
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self.close()
 
-    def _run(self, steps: Steps[T]) -> T:
+    def _run[T](self, steps: Steps[T]) -> T:
         """Run one API call, and return its result. The call is a generator that yields
         instructions, such as sending a request or sleeping, and this method performs that I/O."""
         outcome: Response | Lost | None = None
@@ -748,26 +744,26 @@ class Context:
 
     @overload
     def window(
-        self, format: Literal["openai"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["openai"], **options: Unpack[WindowOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     def window(
-        self, format: Literal["openai-responses"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["openai-responses"], **options: Unpack[WindowOptions]
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     def window(
-        self, format: Literal["anthropic"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["anthropic"], **options: Unpack[WindowOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     def window(
-        self, format: Literal["gemini"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["gemini"], **options: Unpack[WindowOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     def window(
-        self, format: Literal["bedrock"], **options: "Unpack[WindowOptions]"
+        self, format: Literal["bedrock"], **options: Unpack[WindowOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
-    def window(self, format: str, **options: "Unpack[WindowOptions]") -> Window[Any]: ...
+    def window(self, format: str, **options: Unpack[WindowOptions]) -> Window[Any]: ...
     def window(
         self,
         format: str,
@@ -815,28 +811,26 @@ class Context:
 
     @overload
     def step(
-        self, format: Literal["openai"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["openai"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     def step(
-        self, format: Literal["openai-responses"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["openai-responses"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     def step(
-        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["anthropic"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     def step(
-        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["gemini"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     def step(
-        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[StepOptions]"
+        self, format: Literal["bedrock"], *messages: Any, **options: Unpack[StepOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
-    def step(
-        self, format: str, *messages: Any, **options: "Unpack[StepOptions]"
-    ) -> Window[Any]: ...
+    def step(self, format: str, *messages: Any, **options: Unpack[StepOptions]) -> Window[Any]: ...
     def step(
         self,
         format: str,
@@ -1039,7 +1033,7 @@ class Context:
         if_busy: IfBusy = "wait",
         recall: bool | None = None,
         answer_s: float = 600.0,
-    ) -> "Turn":
+    ) -> Turn:
         """Store a question and begin its turn. See `Turn` for an example.
 
         A chat runs one turn at a time, so this waits while another worker is answering. The next
@@ -1106,7 +1100,7 @@ class Context:
         newest_first: bool = False,
         branch: Branch = "active",
         media: Media = "inline",
-    ) -> Generator[dict[str, Any], None, None]:
+    ) -> Generator[dict[str, Any]]:
         """Iterate over the chat's messages, fetching them page by page. A context that does not
         exist yet has no messages.
 
@@ -1217,9 +1211,7 @@ class Context:
         """Return the message with this id or seq, from any branch. Raises `NotFound`."""
         return parse_message(self._store._run(self._calls.message(name, media)))
 
-    def events(
-        self, after_seq: int = 0, *, media: Media = "inline"
-    ) -> Generator[Event, None, None]:
+    def events(self, after_seq: int = 0, *, media: Media = "inline") -> Generator[Event]:
         """Yield the messages after `after_seq`, and then everything that happens in the chat.
 
             for event in chat.events():
@@ -1264,7 +1256,7 @@ class Context:
         served = self._store._run(serve(self._calls, str(url), headers, limit, duration_s))
         return Served(self._relayed(served.body), served.status, served.headers)
 
-    def _relayed(self, relay: Relay | Download | bytes) -> Generator[bytes, None, None]:
+    def _relayed(self, relay: Relay | Download | bytes) -> Generator[bytes]:
         if isinstance(relay, bytes):
             yield relay
             return
@@ -1293,7 +1285,7 @@ class Context:
         format: str = "parts",
         *,
         media: Media = "inline",
-    ) -> Generator[dict[str, Any], None, None]:
+    ) -> Generator[dict[str, Any]]:
         """Yield the messages after `after_seq` as dicts, and then each new or changed one.
 
         `events` also reports edits, erasures and the state of the turn. For a page, use `serve`.
@@ -1314,7 +1306,7 @@ class Context:
             self._calls.view,
         )
 
-    def _frames(self, follower: Follower) -> Generator[Frame, None, None]:
+    def _frames(self, follower: Follower) -> Generator[Frame]:
         timeout = self._store._shared.stream_timeout
         while not follower.is_over:
             step = follower.request()
@@ -1435,7 +1427,7 @@ class Context:
         *,
         id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
-    ) -> "Context":
+    ) -> Context:
         """Copy this chat, up to a given message, into a new context (`POST /contexts/{id}/fork`).
         To edit a question within this context, see `append`.
 
@@ -1724,31 +1716,29 @@ class Turn:
 
     @overload
     def step(
-        self, format: Literal["openai"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["openai"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[OpenAIRequest]: ...
     @overload
     def step(
         self,
         format: Literal["openai-responses"],
         *messages: Any,
-        **options: "Unpack[ReadOptions]",
+        **options: Unpack[ReadOptions],
     ) -> Window[OpenAIResponsesRequest]: ...
     @overload
     def step(
-        self, format: Literal["anthropic"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["anthropic"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[AnthropicRequest]: ...
     @overload
     def step(
-        self, format: Literal["gemini"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["gemini"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[GeminiRequest]: ...
     @overload
     def step(
-        self, format: Literal["bedrock"], *messages: Any, **options: "Unpack[ReadOptions]"
+        self, format: Literal["bedrock"], *messages: Any, **options: Unpack[ReadOptions]
     ) -> Window[BedrockRequest]: ...
     @overload
-    def step(
-        self, format: str, *messages: Any, **options: "Unpack[ReadOptions]"
-    ) -> Window[Any]: ...
+    def step(self, format: str, *messages: Any, **options: Unpack[ReadOptions]) -> Window[Any]: ...
     def step(
         self,
         format: str,
@@ -1783,7 +1773,7 @@ class Turn:
         """
         self._leave(None)
 
-    def _begin(self, question: Any, read: WindowRead | None, options: Any) -> "Turn":
+    def _begin(self, question: Any, read: WindowRead | None, options: Any) -> Turn:
         try:
             self._store._run(self._calls.ask(question, read, options))
             self._store._run(self._calls.wait())
@@ -1796,7 +1786,7 @@ class Turn:
     def _leave(self, error: object) -> None:
         self._store._run(self._calls.leave(error))
 
-    def __enter__(self) -> "Turn":
+    def __enter__(self) -> Turn:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> bool | None:

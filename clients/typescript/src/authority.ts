@@ -13,7 +13,7 @@ export function fetchTrusting(ca: string): typeof fetch {
     throw new TypeError("CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path.");
   }
   if (!https) {
-    throw new TypeError("CONTEXTSTORE_CA_CERT needs Node.js 20.16 or 22.3. Or give a fetch.");
+    throw new TypeError("CONTEXTSTORE_CA_CERT needs Node.js. Or give a fetch.");
   }
   // With a timeout, idle connections are closed before the node closes them.
   const agent = new https.Agent({ ca, keepAlive: true, timeout: 4000 });

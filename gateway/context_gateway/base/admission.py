@@ -28,7 +28,7 @@ from functools import partial
 from itertools import filterfalse, starmap
 from operator import mul
 from traceback import clear_frames
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -68,7 +68,6 @@ SECTION_BYTES = 16 << 10
 """How much of a body `weigh` splits into values at once. Splitting holds the GIL, so doing it in
 one call would stall all other requests."""
 
-Result = TypeVar("Result")
 
 # With one thread per class, only one large request at a time holds the copies that fitting makes.
 _THREADS = [ThreadPoolExecutor(1, name) for name in ("small", "medium", "large")]
@@ -180,7 +179,7 @@ class _Lease:
     decoded_bytes: int = 0
     """The estimated size in bytes of the decoded request body, which stays reserved until the
     request ends."""
-    recording: "asyncio.Task[None] | None" = None
+    recording: asyncio.Task[None] | None = None
     """The background task that saves this request's chat to the store, if any. The request's memory
     stays reserved until that task finishes."""
 
@@ -411,7 +410,7 @@ def used_bytes() -> int:
     return lease.used_bytes if (lease := _lease.get()) else 0
 
 
-async def in_thread(work: Callable[[], Result]) -> Result:
+async def in_thread[Result](work: Callable[[], Result]) -> Result:
     """Run `work` in the worker thread for the current request's size: small, medium or large."""
     thread = _thread_for(used_bytes())
     running = asyncio.wrap_future(job := thread.submit(work))
@@ -423,13 +422,13 @@ async def in_thread(work: Callable[[], Result]) -> Result:
             await asyncio.gather(running, return_exceptions=True)
 
 
-async def in_thread_if_large(work: Callable[[], Result]) -> Result:
+async def in_thread_if_large[Result](work: Callable[[], Result]) -> Result:
     """Run `work` in a worker thread, or directly if the current request is small. Use this for work
     that takes a small request less time than switching threads would."""
     return await in_thread(work) if used_bytes() > SMALL_BYTES else work()
 
 
-async def in_slices(steps: Generator[None, None, Result], paused_bytes: int) -> Result:
+async def in_slices[Result](steps: Generator[None, None, Result], paused_bytes: int) -> Result:
     """Run a generator to its end in the current request's worker thread, and return its value.
     If the request is cancelled, the work stops after the current step.
 

@@ -150,8 +150,8 @@ def chosen_policy(named: Json | None) -> Json:
 def budget_within(limits: ModelLimits, named: Json | None) -> int | None:
     """Return the smaller of the model's and the policy's token budgets, or None if neither is
     set."""
-    budgets = limits.steady_budget, named and named.get("token_budget")
-    return min(filter(None, budgets), default=None)
+    own: int | None = named.get("token_budget") if named else None
+    return min(filter(None, [limits.steady_budget, own]), default=None)
 
 
 def recorded_settings(

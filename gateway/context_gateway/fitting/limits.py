@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from context_gateway.base.admission import hold, in_thread_if_large, used_bytes
 from context_gateway.protocol.chunks import read_usage
@@ -65,8 +65,6 @@ LEARNED_S, LEARNED_MAX = 3600.0, 10_000
 """Bounds on the cache of learned limits: an entry lasts `LEARNED_S` seconds, and there are at most
 `LEARNED_MAX` entries."""
 
-Piece = TypeVar("Piece")
-
 
 class Caller(NamedTuple):
     """Identifies the API key, model and chat of a request. Learned limits are reused only for
@@ -79,16 +77,14 @@ class Caller(NamedTuple):
     digests: Sequence[bytes] = ()
     """Hashes that identify this request and the earlier requests of its chat."""
 
-    async def in_chat(self, chat: object, history: Sequence[Json] = ()) -> "Caller":
+    async def in_chat(self, chat: object, history: Sequence[Json] = ()) -> Caller:
         """Return a copy with `digests`. `chat` is a JSON value that is the same for all requests of
         the chat: its id, or else its user and settings. Without an id, `history` is needed too."""
         seed = [self.api_key.encode(errors="surrogateescape"), self.model, chat]
         digests = await in_thread_if_large(lambda: prefix_digests(seed, history))
         return self._replace(digests=digests)
 
-    async def with_history(
-        self, names: Json, settings: object, history: Sequence[Json]
-    ) -> "Caller":
+    async def with_history(self, names: Json, settings: object, history: Sequence[Json]) -> Caller:
         """`in_chat` for a request that carries its history. `names` has its `user` and `session`.
 
         Without these, all of the history must match, because anybody could have sent a part of it.
@@ -173,7 +169,7 @@ class ModelLimits:
         least = max(1, min(self.reserve, self.limit - counted))
         return min(wanted, max(least, self.limit - counted * 5 // 4))
 
-    def with_count(self, window_tokens: int, counted: int) -> "ModelLimits":
+    def with_count(self, window_tokens: int, counted: int) -> ModelLimits:
         """Return these limits with the token ratio of a window in which the model server has
         `counted` so many tokens. A count that says nothing, or may be wrong, is ignored."""
         if counted <= 0 or window_tokens < SAMPLE_TOKENS_MIN:
@@ -185,7 +181,7 @@ class ModelLimits:
         least = CUTTING_RATIO_MIN if self.may_cut else RATIO_MIN
         return replace(self, token_ratio=max(ratio, least))
 
-    def after(self, error: ApiError, refused: Prompt, limit: int | None) -> "ModelLimits | None":
+    def after(self, error: ApiError, refused: Prompt, limit: int | None) -> ModelLimits | None:
         """Return tighter limits for retrying the prompt `refused` after `error`, or None if they
         would not help. `limit` is the latest known context length."""
         limits = replace(self, limit=limit)
@@ -207,7 +203,7 @@ class ModelLimits:
 
     def _after_overflow(
         self, error: Overflow, refused: Prompt, *, is_new: bool
-    ) -> "ModelLimits | None":
+    ) -> ModelLimits | None:
         """Return limits for a retry if the numbers in `error` explain it, and otherwise None.
         `is_new` says whether `limit` was unknown when the prompt was built."""
         if not (self.limit and (budget := self.budget)):
@@ -254,17 +250,17 @@ class LimitTracker:
         may_cut = self._upstream.cuts_silently or not self._upstream.is_strict
         return replace(limits, may_cut=may_cut, max_tokens=max_tokens)
 
-    async def answer(
+    async def answer[Piece](
         self,
         caller: Caller,
         limits: ModelLimits,
         prompt: Prompt,
         rebuild: Build,
-        call: Callable[[Prompt], AsyncGenerator[Piece, None]],
+        call: Callable[[Prompt], AsyncGenerator[Piece]],
         *,
         may_shrink: bool,
         discard: Callable[[], None] | None = None,
-    ) -> AsyncGenerator[Piece, None]:
+    ) -> AsyncGenerator[Piece]:
         """Call the model with `prompt`, which was built for `limits`, and yield what `call` yields.
 
         If the server rejects the prompt and `may_shrink` is set, `rebuild` makes a smaller one for

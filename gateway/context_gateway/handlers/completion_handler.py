@@ -61,7 +61,7 @@ class Completion:
         """Two token counts for usage reports: `_tokens` is the size of the last prompt, and
         `_left_out_tokens` is the size of the history that was left out of it."""
 
-    async def replies(self) -> AsyncGenerator[Reply, None]:
+    async def replies(self) -> AsyncGenerator[Reply]:
         """Call the model, and yield its server's response in fragments. Raises `ApiError`."""
         self._named = await self._services.fitter.named_policy(self._tenant, may_wait=False)
         reader, hidden, last = _Reader(), UsageFilter(), None
@@ -81,7 +81,7 @@ class Completion:
             if last is not None:
                 self._note(reader.finish())
 
-    async def _relayed(self) -> AsyncGenerator[Reply, None]:
+    async def _relayed(self) -> AsyncGenerator[Reply]:
         try:
             async with aclosing(await self._ask()) as replies:
                 async for reply in replies:
@@ -98,7 +98,7 @@ class Completion:
                 async for reply in replies:
                     yield reply
 
-    async def _ask(self) -> AsyncGenerator[Reply, None]:
+    async def _ask(self) -> AsyncGenerator[Reply]:
         services, request, started_s = self._services, self._request, time.monotonic()
         self._caller = caller = await self._caller.with_history(
             self._names, request.settings(), request.fields["messages"]
@@ -226,5 +226,5 @@ def _decoded(data: bytes | bytearray) -> Json:
     """Decode a JSON object. Returns an empty dict for anything else, such as `[DONE]`."""
     try:
         return msgspec.json.decode(data, type=Json)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         return {}

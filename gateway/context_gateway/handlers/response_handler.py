@@ -120,7 +120,7 @@ class ResponseHandler:
         count = None if self._limits.may_cut else self._count  # Ollama would run the model.
         return (await self._fitted(position, count)).used_tokens
 
-    async def events(self) -> AsyncGenerator[list[Json], None]:
+    async def events(self) -> AsyncGenerator[list[Json]]:
         """Generate the response, and yield its stream events in batches as they become available.
         An empty batch is a keep-alive."""
         # `Taken` comes before the first event. The last attempt begins a chat, so it has no rival.
@@ -131,7 +131,7 @@ class ResponseHandler:
                         yield batch
                 return
 
-    async def _events(self, *, may_match: bool) -> AsyncGenerator[list[Json], None]:
+    async def _events(self, *, may_match: bool) -> AsyncGenerator[list[Json]]:
         started_s, request = time.monotonic(), self._request
         position = await find_position(
             self._tenant, request, self._names, may_assume=request.is_stored, may_match=may_match
@@ -303,7 +303,7 @@ class ResponseHandler:
 
     def _answer(
         self, position: Position, prompt: Prompt, discard: Callable[[], None]
-    ) -> AsyncGenerator[list[Json], None]:
+    ) -> AsyncGenerator[list[Json]]:
         return self._services.limit_tracker.answer(
             self._caller,
             self._limits,

@@ -43,7 +43,7 @@ class Call:
     def has_whole_arguments(self) -> bool:
         try:
             msgspec.json.decode("".join(self.arguments), type=msgspec.Raw)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         return True
 
@@ -206,7 +206,7 @@ def _arguments_text(given: Any) -> str:
         return given or ""
     try:
         return msgspec.json.encode(given).decode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

@@ -86,7 +86,7 @@ class History:
         """The index in `messages` just after each answer of the model. Consecutive messages from
         the model, such as reasoning and tool calls, count as one answer."""
 
-    def extended(self, answer: Sequence[Json]) -> "History":
+    def extended(self, answer: Sequence[Json]) -> History:
         """Return a copy of this history with the model's new messages appended."""
         longer = copy(self)
         longer.messages = [*self.messages, *answer]
@@ -94,7 +94,7 @@ class History:
         longer.answer_ends = _answer_ends(longer.messages)
         return longer
 
-    def since(self, start: int) -> "History":
+    def since(self, start: int) -> History:
         """Return a copy of this history without the messages before index `start`."""
         shorter = copy(self)
         shorter.messages, shorter._digests = self.messages[start:], self._digests[start:]
@@ -263,7 +263,7 @@ def _plain_arguments(arguments: Any) -> Any:
         return arguments
     try:
         return _canonical(msgspec.json.decode(arguments or "{}")).decode()
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return arguments
 
 

@@ -55,7 +55,7 @@ class Hasher:
     def __init__(self, secret: bytes) -> None:
         self._key = blake2b(secret, digest_size=32).digest()
 
-    def scoped(self, scope: object) -> "Hasher":
+    def scoped(self, scope: object) -> Hasher:
         """Return a new hasher whose secret also depends on `scope`, a JSON value such as a user's
         name. Equal data has different hashes in different scopes."""
         return Hasher(self._key + msgspec.json.encode(scope, order="sorted"))
@@ -81,7 +81,7 @@ class Group(NamedTuple):
     nonce: str
 
     @classmethod
-    def of_response(cls, chain: str, input_digest: str, nonce: str) -> "Group":
+    def of_response(cls, chain: str, input_digest: str, nonce: str) -> Group:
         """Build the components that the ids of a response and its output items share. `chain` is
         the id of the stored chat, and `input_digest` is a hash of the request's input."""
         # Mix the nonce into the digest, so that equal inputs get different digests. Otherwise

@@ -164,7 +164,7 @@ def output_digest(hasher: Hasher, item: Json) -> str:
     given = item.get("arguments", item.get("input"))
     try:
         given = msgspec.json.decode(given or "{}") if isinstance(given, str) else given
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         pass  # Clients cannot reformat invalid JSON, so hash the text as it is.
     return hasher.short(_canonical([item.get("namespace"), item.get("name"), given]))
 

@@ -91,7 +91,7 @@ class UsageScanner:
             value = text[field.end() - 1 : field.end() + USAGE_BYTES_MAX]
             try:
                 self._note(json.JSONDecoder().raw_decode(value.decode(errors="replace"))[0])
-            except (ValueError, OverflowError, RecursionError):
+            except ValueError, OverflowError, RecursionError:
                 if len(value) < USAGE_BYTES_MAX:  # The object may end in the next fragment.
                     self._tail = text[field.start() :]
 

@@ -311,7 +311,7 @@ def _close_call(call: _Open, status: str) -> list[Json]:
 def _custom_input(arguments: str) -> str:
     try:
         return msgspec.json.decode(arguments, type=dict[str, str])["input"]
-    except (msgspec.DecodeError, KeyError):
+    except msgspec.DecodeError, KeyError:
         return arguments
 
 

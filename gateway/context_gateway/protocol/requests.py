@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -14,7 +14,6 @@ from context_gateway.protocol.tools import Tools, parse_choice, parse_tools
 
 Truncation = Literal["auto", "disabled"]
 Metadata = Annotated[dict[str, str], Meta(max_length=16)]
-Shape = TypeVar("Shape")
 
 SETTING_BYTES_MAX = 2 << 20
 """The maximum size in bytes of a request apart from its messages, which mainly limits its tools and
@@ -118,7 +117,7 @@ class Request:
         metadata `"memory": "false"`."""
         return (self.body.metadata or {}).get("memory") == "false"
 
-    def with_loaded(self, loaded: list[Any]) -> "Request":
+    def with_loaded(self, loaded: list[Any]) -> Request:
         """Return a copy of the request with the tool definitions in `loaded` added to its tools.
         These are tools found in the chat itself, for example in the result of a tool search. Raises
         `ApiError` for an invalid tool."""
@@ -194,7 +193,7 @@ class Request:
         }
 
 
-def decode(data: bytearray, shape: type[Shape]) -> Shape:
+def decode[Shape](data: bytearray, shape: type[Shape]) -> Shape:
     """Decode a JSON request body as the type `shape`. Raises `ApiError` if the body is invalid."""
     try:
         try:

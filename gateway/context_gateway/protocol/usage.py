@@ -86,7 +86,7 @@ class UsageFilter:
 def _has_only_usage(json: bytes) -> bool:
     try:
         chunk = msgspec.json.decode(json, type=Json)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         return False
     choice = first_choice(chunk)
     delta = choice.get("delta")  # LiteLLM's usage chunk has a choice with an empty delta.

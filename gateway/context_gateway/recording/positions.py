@@ -74,7 +74,7 @@ class Position:
     view: View | None = None
     """The part of the stored chat that this caller may read, if other callers may share the chat.
     None if the caller may read all of it."""
-    carried: "Carried | None" = None
+    carried: Carried | None = None
     """Hashes of the messages in the request. They are saved with the response, so that a later
     request without ids can find this chat. None if no hashes are to be saved."""
     if_seq: int | None = None

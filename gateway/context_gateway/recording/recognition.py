@@ -93,7 +93,7 @@ class Match(NamedTuple):
         """Whether the stored chat has no turn that the request lacks."""
         return self.is_at_end or self.is_rewritten
 
-    def is_own(self, matches: Sequence["Match"]) -> bool:
+    def is_own(self, matches: Sequence[Match]) -> bool:
         """Whether a caller without a name may take the stored chat for their own. `matches` are all
         that were found. Equal ones show that several callers have got the same answers."""
         is_unique = sum(each.earlier_messages >= self.earlier_messages for each in matches) == 1

@@ -40,12 +40,12 @@ class Attempt:
     """A hash of the request's content, which is equal for a request and its retries. Empty until
     the body has been parsed and hashed."""
 
-    def asking(self, tenant: Tenant, *content: object) -> "Attempt":
+    def asking(self, tenant: Tenant, *content: object) -> Attempt:
         """Return a copy of this attempt whose `body` is the hash of `content`."""
         body = tenant.hasher.short(msgspec.json.encode(content, order="sorted"))
         return replace(self, body=body)
 
-    def at(self, tenant: Tenant, request: Request, position: Position) -> "Attempt":
+    def at(self, tenant: Tenant, request: Request, position: Position) -> Attempt:
         """Return a copy of this attempt whose `body` is the hash of a Responses API request. The
         hash ignores `stream`, so a retry may turn streaming on or off."""
         options = msgspec.structs.replace(request.body, input=None, stream=None)

@@ -52,6 +52,6 @@ class StoreCheck:
                     return None
             except aiohttp.ClientConnectorCertificateError:
                 problem = "The gateway does not trust the store's certificate. Check --ca-file."
-            except (aiohttp.ClientError, TimeoutError):
+            except aiohttp.ClientError, TimeoutError:
                 continue
         return problem

@@ -220,5 +220,5 @@ async def _describe_if_available(store: AsyncStore) -> Key | None:
             return await _describe(store)
     except RateLimited:
         raise
-    except (Unavailable, TimeoutError):
+    except Unavailable, TimeoutError:
         return None

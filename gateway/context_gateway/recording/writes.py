@@ -48,7 +48,7 @@ class Opened:
     """The store's window for the model call, or None if the gateway builds the window itself."""
     items: Sequence[Json]
 
-    def without_text(self) -> "Opened":
+    def without_text(self) -> Opened:
         """Return a copy without the window's messages, to free memory while the model answers. Only
         the window's version number is kept, which is needed to store the output."""
         if self.window is None:
@@ -81,7 +81,7 @@ async def writable_chain(
             # fork.
             await position.chain.get()
             await _add_metadata(chain, position.metadata)
-        except (ApiError, NotFound):
+        except ApiError, NotFound:
             await chain.context.delete(purge=True)
             raise
     return chain, is_new

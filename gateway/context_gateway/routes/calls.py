@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -36,8 +35,6 @@ WRITE_S, WRITE_BYTES_PER_S = 30.0, 64 << 10
 """The timeout for one write to a caller: `WRITE_S` seconds, plus the time to transfer the data at
 `WRITE_BYTES_PER_S`."""
 
-Result = TypeVar("Result")
-
 
 SERVICES = web.AppKey("services", Services)
 TENANT = web.RequestKey("tenant", Tenant)
@@ -46,7 +43,7 @@ TENANT = web.RequestKey("tenant", Tenant)
 BODY = web.RequestKey("body", bytearray)
 
 
-async def parsed(request: web.Request, parse: Callable[[bytearray], Result]) -> Result:
+async def parsed[Result](request: web.Request, parse: Callable[[bytearray], Result]) -> Result:
     """Parse the request body with `parse`, and then free the raw bytes. Call it once per
     request."""
     found = await in_thread_if_large(lambda: parse(request[BODY]))
@@ -94,7 +91,7 @@ async def write(request: web.Request, response: web.StreamResponse, data: bytes)
 
 async def relayed(
     request: web.Request,
-    replies: AsyncGenerator[Reply, None],
+    replies: AsyncGenerator[Reply],
     own_headers: Callable[[], dict[str, str]] = dict,
 ) -> web.StreamResponse:
     """Send the fragments of the model server's response to the caller, and close `replies`.

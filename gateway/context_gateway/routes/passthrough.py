@@ -48,7 +48,7 @@ async def _check_length(request: web.Request, model: str) -> None:
         asked = await in_thread_if_large(lambda: _without_doubtful_parts(body))
         given = {"model": model, "instructions": asked.system, "tools": asked.tools}
         tokens = await services.fitter.count(asked.messages, **given)
-    except (ApiError, ValueError, RecursionError):
+    except ApiError, ValueError, RecursionError:
         return  # The server may understand it, or will say what is wrong.
     is_estimate = model_profile(services.settings.model_family or model).tokenizer.endswith(
         "estimate"
@@ -66,7 +66,7 @@ def _without_doubtful_parts(body: bytearray) -> MessagesRequest:
     return asked
 
 
-async def _counted_replies(request: web.Request, model: str) -> AsyncGenerator[Reply, None]:
+async def _counted_replies(request: web.Request, model: str) -> AsyncGenerator[Reply]:
     """Yield the model server's response in fragments, and then count its tokens."""
     upstream, body, scanner = request.app[SERVICES].upstream, request[BODY], UsageScanner()
     guess = estimated_tokens(len(body)) if request.path in TEXT_ROUTES else 0

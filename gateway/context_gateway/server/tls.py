@@ -17,7 +17,7 @@ class FollowingContext(ssl.SSLContext):
     context, because a context cannot remove a certificate authority that it has loaded.
     """
 
-    def __new__(cls, protocol: int, *_: object) -> "FollowingContext":
+    def __new__(cls, protocol: int, *_: object) -> FollowingContext:
         return super().__new__(cls, protocol)
 
     def __init__(self, _protocol: int, load: Callable[[], ssl.SSLContext], *paths: Path) -> None:

@@ -237,7 +237,7 @@ class Upstream:
                 found = await _beginning(response, MODELS_BYTES_MAX)
         return msgspec.json.decode(found, type=dict[str, msgspec.Raw])
 
-    async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json], None]:
+    async def complete(self, api_key: str, prompt: Prompt) -> AsyncGenerator[list[Json]]:
         """Call the model, and yield the decoded chunks of its stream in batches as they arrive.
 
         An empty batch means that the server sent a keep-alive comment. Closing the generator
@@ -264,7 +264,7 @@ class Upstream:
 
     async def relay(
         self, api_key: str, headers: Mapping[str, str], prompt: Prompt
-    ) -> AsyncGenerator[Reply, None]:
+    ) -> AsyncGenerator[Reply]:
         """Call the model with the caller's `headers`, and yield the raw response in fragments.
 
         Closing the generator cancels the call. Raises `Overflow` if the prompt is too long, and
@@ -301,7 +301,7 @@ class Upstream:
         query: Mapping[str, str],
         headers: Mapping[str, str],
         body: bytearray,
-    ) -> AsyncGenerator[Reply, None]:
+    ) -> AsyncGenerator[Reply]:
         """Post a caller's request unchanged to the same `path` of the server, and yield the raw
         response in fragments. Closing the generator cancels the call. Raises `ApiError`."""
         sent = [*_passed_on(headers), ("Content-Length", str(len(body)))]
@@ -507,5 +507,5 @@ def _overflow_in_stream(first: bytes) -> Overflow | None:
         return None
     try:
         return as_overflow(200, msgspec.json.decode(first[5:].partition(b"\n")[0]))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None

@@ -63,7 +63,7 @@ class OllamaLimits:
         try:
             await call("/api/generate", {"model": name, "stream": False})  # This only loads it.
             limit = await _running_limit(name, call) or last.limit
-        except (ApiError, msgspec.DecodeError):  # The caller's own request will report the problem.
+        except ApiError, msgspec.DecodeError:  # The caller's own request will report the problem.
             return last.limit
         if limit is None and name not in self._readings:
             logger.warning(

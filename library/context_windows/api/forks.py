@@ -2,8 +2,8 @@
 
 A child process inherits only the thread that forked. A lock that another thread held stays locked
 forever in the child, and data that it was changing stays half-changed. Resetting our own locks is
-not enough, because a call also takes the locks of lazy imports, of `cached_property` in Python
-3.11, and of tiktoken. So a fork waits for running calls, and new calls wait for the fork.
+not enough, because a call also takes the locks of lazy imports and of tiktoken.
+So a fork waits for running calls, and new calls wait for the fork.
 """
 
 # Fork hooks run in reverse order of registration. Importing logging first makes our hook run before
@@ -13,9 +13,6 @@ import os
 import threading
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 _entrance = threading.RLock()
 """The lock that is held during a fork, so that no new library call can start."""
@@ -42,7 +39,9 @@ def delaying_forks() -> Iterator[None]:
             _calls.pop(thread, None)
 
 
-def steps_delaying_forks(steps: Generator[None, None, Result]) -> Generator[None, None, Result]:
+def steps_delaying_forks[Result](
+    steps: Generator[None, None, Result],
+) -> Generator[None, None, Result]:
     """Run each step of a generator inside `delaying_forks`. A fork may happen between two steps,
     so the generator must hold no lock when it yields."""
     while True:

@@ -148,7 +148,7 @@ class _Message(NamedTuple):
 def _parsed(arguments: object) -> Mapping[str, Any]:
     try:
         arguments = json.loads(arguments) if isinstance(arguments, str) else arguments
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         arguments = None
     if not isinstance(arguments, Mapping):
         raise _Mistake("The arguments must be a JSON object. Call the tool again.")

@@ -29,32 +29,32 @@ Format = Literal[
 class OpenAIRequest(TypedDict):
     """The arguments for OpenAI's `chat.completions.create`, returned for the format `openai`."""
 
-    messages: "list[ChatCompletionMessageParam]"
-    tools: NotRequired["list[ChatCompletionToolUnionParam]"]
+    messages: list[ChatCompletionMessageParam]
+    tools: NotRequired[list[ChatCompletionToolUnionParam]]
 
 
 class OpenAIResponsesRequest(TypedDict):
     """The arguments for OpenAI's `responses.create`, returned for the format `openai-responses`."""
 
     instructions: NotRequired[str]
-    input: "list[ResponseInputItemParam]"
-    tools: NotRequired["list[ToolParam]"]
+    input: list[ResponseInputItemParam]
+    tools: NotRequired[list[ToolParam]]
 
 
 class AnthropicRequest(TypedDict):
     """The arguments for Anthropic's `messages.create`, returned for the format `anthropic`."""
 
-    system: NotRequired["list[TextBlockParam]"]
-    messages: "list[MessageParam]"
-    tools: NotRequired["list[ToolUnionParam]"]
+    system: NotRequired[list[TextBlockParam]]
+    messages: list[MessageParam]
+    tools: NotRequired[list[ToolUnionParam]]
     container: NotRequired[str]
 
 
 class GeminiRequest(TypedDict):
     """The arguments for Gemini's `models.generate_content`, returned for the format `gemini`."""
 
-    contents: "ContentListUnionDict"
-    config: "GenerateContentConfigDict"
+    contents: ContentListUnionDict
+    config: GenerateContentConfigDict
     """The generation config with the instructions and the tools. Add your own options to it."""
 
 

@@ -1,13 +1,11 @@
 """The types that `fit` and `convert` return."""
 
-from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar, cast
+from typing import Any, Literal, NotRequired, TypedDict, cast
 
 from context_windows.api.request_types import Format
 from context_windows.formats import ProviderWindow
 from context_windows.formats.dialects.bedrock import with_bytes
 from context_windows.formats.omissions import OmissionCode as FormatChange
-
-Request_co = TypeVar("Request_co", covariant=True)
 
 Removal = Literal[
     "evicted", "skipped", "replaced", "shortened", "cleared", "partial", "blank", "hidden"
@@ -43,7 +41,7 @@ class Omission(TypedDict):
     message."""
 
 
-class FittedWindow(Generic[Request_co]):
+class FittedWindow[Request_co]:
     """A request that fits a model's token budget, with a report of what was left out.
 
         client.chat.completions.create(model=model, **window.request)

@@ -41,7 +41,9 @@ def given_messages(elements: Sequence[Any]) -> list[GivenMessage]:
     """
     if all(type(each) is dict and ("role" in each or "call_id" in each) for each in elements):
         with suppress(TypeError, ValueError, OverflowError, RecursionError):  # Reported below.
-            return list(map(GivenMessage, map(_encode, elements), range(len(elements))))
+            return list(
+                map(GivenMessage, map(_encode, elements), range(len(elements)), strict=False)
+            )
     return [
         GivenMessage(to_json(message, field), position)
         for position, element in enumerate(elements)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -25,8 +25,6 @@ from context_windows.preparation.invalid_values import invalid_value
 from context_windows.preparation.new_messages import check_format
 from context_windows.window.items import FILE_WEIGHT_DIVISOR
 from context_windows.window.preambles import Preamble, check_room
-
-T = TypeVar("T")
 
 ITEMS_MAX = 10_000
 """The maximum number of messages in a window. The server has the same limit."""
@@ -101,7 +99,7 @@ class Settings(NamedTuple):
         template's overhead."""
         return self.budget - self.plan.budget
 
-    def in_format(self, format: str) -> "Settings":
+    def in_format(self, format: str) -> Settings:
         """Return these settings adjusted to another request format, in which the tools may have a
         different size. Raises `BudgetTooSmallError` if they leave no room for messages."""
         before, after = (self.preamble.sizes.sent_in(each) for each in (self.format, format))
@@ -272,7 +270,7 @@ def _counted_preamble(
     return msgspec.structs.replace(preamble, sizes=counted[0]), counted[1]
 
 
-def _check(field: str, check: Callable[[T], None], value: T) -> None:
+def _check[T](field: str, check: Callable[[T], None], value: T) -> None:
     try:
         check(value)
     except FormatError as error:

@@ -87,7 +87,7 @@ def has_calls(items: Sequence[Item], entries: Iterable[ListEntry]) -> bool:
     return any(item.has_links() for item in items) or bool(with_key(entries, CALLED))
 
 
-def with_gap_notes(left: "LeftOut", room: NoteRoom) -> list[Item]:
+def with_gap_notes(left: LeftOut, room: NoteRoom) -> list[Item]:
     """Return the compacted items with the notes on what has `left`."""
     layout = Layout(left.after, left.requests, left.entries, room)
     if not layout.has_room:

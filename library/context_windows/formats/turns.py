@@ -61,12 +61,12 @@ class GroupedTurns(msgspec.Struct):
     turns: list[Turn]
     # The fields `role`, `names` and `of_dialect` still describe the position before `turns`. The
     # dialect advances them.
-    boundary: "Boundary"
+    boundary: Boundary
     """The state that passes from one batch of messages to the next when a request is written
     incrementally, such as the tool call ids used so far."""
     waiting: Sequence[Piece] = ()
     """The tool calls at the end of the window that have no result yet."""
-    breakpoint_blocks: list["BreakpointBlock"] = []
+    breakpoint_blocks: list[BreakpointBlock] = []
     """The request's content blocks that have cache breakpoints, in order. The list is filled while
     the turns are written, so that breakpoints over the provider's limit can be removed later."""
 
@@ -287,7 +287,7 @@ class Counts(msgspec.Struct, frozen=True):
         digest = _digest(name)
         return self._buckets[digest[0] % _BUCKETS].count(digest)
 
-    def plus(self, names: Iterable[str]) -> "Counts":
+    def plus(self, names: Iterable[str]) -> Counts:
         digests = [_digest(name) for name in names]
         if not digests:
             return self

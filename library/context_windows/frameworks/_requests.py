@@ -88,7 +88,7 @@ def _fit_any(
     """Return the window and its messages. A message or tool that `fit` cannot read is counted as
     its JSON, because only the provider knows whether it is valid."""
     readable, unreadable = list(messages), dict[str, Any]()
-    tools = arguments.get("tools")
+    tools: Any = arguments.get("tools")
     while True:  # Each message, and the list of tools, is replaced at most once.
         try:
             window = fit(readable, **arguments | {"tools": tools})

@@ -290,7 +290,7 @@ class _MediaExtractor:
         if text.lstrip()[:1] in '{["':
             try:
                 decoded = msgspec.json.decode(text)
-            except (ValueError, RecursionError, msgspec.MsgspecError):
+            except ValueError, RecursionError, msgspec.MsgspecError:
                 pass
             else:
                 rest = self.without_media(decoded, depth + 1)

@@ -234,7 +234,7 @@ class Piece(msgspec.Struct, gc=False):
     media: Media | None = None
     signature: Signature | None = None
     is_error: bool = False
-    results: tuple["Piece", ...] = ()
+    results: tuple[Piece, ...] = ()
     """The results of this tool call. They are filled in when messages are grouped into turns."""
     after_step: bool = False
     """Whether this content begins a new response of the model within one AI SDK message, as marked

@@ -48,7 +48,7 @@ def decoded_object(text: str) -> dict[str, Any] | None:
     # JSON inside a string escapes the validation of the request body, so it is checked here.
     try:
         value = _decode_object(text)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     return value if is_plain_json(value, DEPTH_MAX) else None
 

@@ -305,7 +305,7 @@ class ModelProfile:
         below_step = self.price_step_tokens * 98 // 100
         return min(self.window_tokens_max, below_step or self.context_tokens)
 
-    def has_maker_of(self, other: "ModelProfile") -> bool:
+    def has_maker_of(self, other: ModelProfile) -> bool:
         """Whether this model and `other` have the same maker, judged by their providers or else by
         the first word of their names."""
         if self.provider or other.provider:

@@ -1,13 +1,10 @@
 """Converts msgspec's validation errors into readable messages that name the invalid field."""
 
 import re
-from typing import TypeVar
 
 import msgspec
 
 from context_windows.errors import InvalidInputError
-
-T = TypeVar("T")
 
 _AT_PATH = re.compile(r"(?>(.*?) - at `)(.+)`$", re.DOTALL)
 
@@ -24,14 +21,14 @@ _KEY_AT = "`key`"
 PATH_CHARACTERS_MAX = 200
 
 
-def decode_inside(data: msgspec.Raw, decoder: "msgspec.json.Decoder[T]", field: str) -> T:
+def decode_inside[T](data: msgspec.Raw, decoder: msgspec.json.Decoder[T], field: str) -> T:
     """Decode a field that was kept as raw JSON when the request body was parsed. `field` is its
     path in the body, for errors. Raises `InvalidInputError`."""
     try:
         return decoder.decode(data)
     except msgspec.ValidationError as error:
         raise invalid_value(str(error), field) from None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         # The first parse of the body checked everything except the encoding of strings.
         raise not_utf8() from None
 

@@ -297,7 +297,7 @@ def text_message(data: msgspec.Raw) -> TextMessage | None:
     if b'"content"' in bytes(data):
         try:
             return _TEXT.decode(data)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             pass  # The message has other fields, or is invalid.
     return None
 
@@ -315,16 +315,15 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
             body = _NATIVE.decode(data)
         except msgspec.ValidationError as error:
             problem = str(error)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             pass  # The decoder below reports it.
         else:
             if format is not None or _has_types(body.parts):
                 return _with_checked_source(body) if body.source is not None else body
     given = _decode_object(data, field)
     sort_rest(given)
-    options = msgspec.structs.asdict(_take_options(given, field)) | {
-        "usage": take_usage(given, field)
-    }
+    options = msgspec.structs.asdict(_take_options(given, field))
+    options["usage"] = take_usage(given, field)
     if format is None and _is_plain_text(given):
         parts = [{"type": "text", "text": given["content"]}]
         return MessageBody(

@@ -63,7 +63,7 @@ def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
 def _parse_calls(text: str) -> list[_Call]:
     try:
         calls: _Call | list[_Call] = msgspec.json.decode(text, type=_Call | list[_Call])
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return []
     return calls if isinstance(calls, list) else [calls]
 

@@ -403,7 +403,7 @@ class ConversationFile:
             )
         try:
             elements = _ELEMENTS.decode(without_lone_surrogates(text))
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             # A single object is not treated as a table row, even if it has a conversation id.
             yield replace(parse_entry("the file", text, self._roles), row=None)
             return
@@ -446,9 +446,9 @@ def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) ->
     """Parse the JSON text of one conversation. Invalid input returns an entry with a `problem`."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
-    except UnicodeDecodeError:
-        return Entry(location, None, NOT_UTF8)
     except (msgspec.DecodeError, RecursionError) as error:
+        if "UTF-8" in str(error):
+            return Entry(location, None, NOT_UTF8)
         if text.lstrip().startswith((b"{", b"[")):
             return Entry(location, None, f"It is not JSON: {error}.")
         problem = "It is not JSON, nor the header of a table with a column such as chat_id."
@@ -509,7 +509,7 @@ def _object(text: bytes) -> dict[str, Any]:
     """Decode a JSON object. Returns an empty dictionary if the text is invalid or not an object."""
     try:
         return object_or_empty(msgspec.json.decode(without_lone_surrogates(text)))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return {}
 
 

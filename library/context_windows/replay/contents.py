@@ -115,7 +115,7 @@ class View:
             self.prefixes.add(b"preamble", preamble_tokens)
             self._turns.append(_Turn("system", 0, 1))
 
-    def moved_to(self, window: Sequence[Item]) -> "View":
+    def moved_to(self, window: Sequence[Item]) -> View:
         """Return a view of `window`: this view, updated in place, if `window` only adds messages at
         the end, and a new view otherwise."""
         items, view = list(window), self

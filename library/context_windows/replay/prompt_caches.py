@@ -75,7 +75,7 @@ class BlockReader:
         counts = tokens.count_parts(self._tokenizer, read.parts, self._model)
         counts[0] += MESSAGE_OVERHEAD_TOKENS
         digests = [digest(_encode([read.role, part])) for part in read.parts]
-        *first, last = map(Block, digests, counts)
+        *first, last = map(Block, digests, counts, strict=False)
         return [*first, last._replace(has_breakpoint=count_breakpoints(message) > 0)]
 
 

@@ -134,7 +134,7 @@ def _table(budget: int, rows: list[Row]) -> Iterator[str]:
         cells.append([row.name, *bill, *map(percent, row.shares.values()), *counts])
     first, *widths = (max(map(len, column)) for column in zip(*cells, strict=True))
     for name, *line in cells:
-        yield "  ".join([name.ljust(first), *map(str.rjust, line, widths)])
+        yield "  ".join([name.ljust(first), *map(str.rjust, line, widths, strict=False)])
 
 
 def _notes(rows: list[Row]) -> Iterator[str]:

@@ -68,8 +68,8 @@ class Score:
     bare_reports: int = 0
     """The number of requests with an answer that has lost all its calls, without a sign of them."""
 
-    def __add__(self, other: "Score") -> "Score":
-        return Score(*map(add, astuple(self), astuple(other)))
+    def __add__(self, other: Score) -> Score:
+        return Score(*map(add, astuple(self), astuple(other), strict=False))
 
 
 def replay(recording: Recording, name: str, settings: Settings, prices: Prices) -> Score:

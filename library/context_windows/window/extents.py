@@ -117,7 +117,7 @@ class Listed(msgspec.Struct, frozen=True, array_like=True, tag=5, forbid_unknown
 
     entries: tuple[ListEntry, ...]
 
-    def with_entries(self, stays: Callable[[ListEntry], bool]) -> list["Listed"]:
+    def with_entries(self, stays: Callable[[ListEntry], bool]) -> list[Listed]:
         """Return a list that contains a copy of this record with only the entries for which `stays`
         is true. The list is empty if no entry that the model would see remains."""
         kept = tuple(filter(stays, self.entries))

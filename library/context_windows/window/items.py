@@ -204,10 +204,10 @@ class MessageItem(Item, frozen=True):
     """The name under which a model knows the sender, if the window has set one (see `speakers`)."""
     is_labelled: bool = False
     """Whether `body` and `tokens` include the label that says who wrote the message."""
-    without_speaker: "MessageItem | None" = None
+    without_speaker: MessageItem | None = None
     """The same item without `speaker` and without a label. None if the window has set neither."""
 
-    def info(self) -> "Info":
+    def info(self) -> Info:
         """Return the message's role, token counts and other facts that are stored next to its JSON
         in the history. The item must be unedited."""
         tokens = (self.without_speaker or self).tokens + saved_tokens(self.parts)

@@ -19,7 +19,7 @@ class Sizes(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The name of the request format whose API loads the tools marked `defer_loading` only on
     demand. Empty if no tool is marked."""
 
-    def sent_in(self, format: str) -> "Sizes":
+    def sent_in(self, format: str) -> Sizes:
         """Return the token counts for a request in this format. Tools marked `defer_loading` are
         included if the format's API cannot load them on demand."""
         if not self.deferred or format in (self.deferred_in, "parts"):
@@ -58,7 +58,7 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def with_settings(
         self, instructions: bytes | None, tools: bytes | None, *, is_override: bool
-    ) -> "Preamble":
+    ) -> Preamble:
         """Return a copy with new instructions and tools, whose tokens are not counted yet.
 
         With `is_override`, the new values are temporary, and the conversation's permanent values
@@ -74,7 +74,7 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
             overridden.append(kept if is_override and kept != values[-1] else None)
         return Preamble(values[0], values[1], overridden=(overridden[0], overridden[1]))
 
-    def over(self, policy: "Preamble") -> "Preamble":
+    def over(self, policy: Preamble) -> Preamble:
         """Return these instructions and tools, using the values in `policy` as defaults for
         whichever is not set."""
         instructions = self if self.instructions else policy

@@ -45,11 +45,11 @@ class UnitTotals(msgspec.Struct, eq=False):
     tokens: int
     count: int
     in_prefix: bool
-    into: "UnitTotals | None" = None
+    into: UnitTotals | None = None
     """The parent in the union-find tree: the object that took over these counts when two groups of
     messages were merged. None if this object is the root."""
 
-    def root(self) -> "UnitTotals":
+    def root(self) -> UnitTotals:
         """Return the root of the union-find tree, which holds the current counts for the whole
         merged group of messages."""
         unit_totals = self
@@ -151,7 +151,7 @@ class PlacedResult(msgspec.Struct, frozen=True, eq=False):
     """The position of the item that contains the tool result."""
     part: int
     """The position of the tool result among the parts of its item."""
-    earlier: "PlacedResult | None" = None
+    earlier: PlacedResult | None = None
     """The previous result of the same tool call, or None if this result is the first."""
 
 

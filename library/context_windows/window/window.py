@@ -89,14 +89,14 @@ class UnloadedPrefix(NamedTuple):
         assert self.read is not None
         return [*self.read(position, first_held), *self.held]
 
-    def extended(self, items: Sequence[Item], totals: Totals) -> "UnloadedPrefix":
+    def extended(self, items: Sequence[Item], totals: Totals) -> UnloadedPrefix:
         """Return a copy with `items` appended and kept in memory. `totals` must cover both the old
         and the new items."""
         return UnloadedPrefix(
             totals, [*self.held, *items], self.held_bytes + text_bytes(items), self.read
         )
 
-    def released(self, count: int, read: ReadItems) -> "UnloadedPrefix":
+    def released(self, count: int, read: ReadItems) -> UnloadedPrefix:
         """Return a copy that no longer keeps the window's first `count` items in memory. `read` is
         the function that reads them from the database when they are needed."""
         if count <= self.unread_count:
@@ -104,7 +104,7 @@ class UnloadedPrefix(NamedTuple):
         held = self.items_from(count)
         return UnloadedPrefix(self.totals, held, text_bytes(held), read)
 
-    def with_first(self, items: Sequence[Item]) -> "UnloadedPrefix":
+    def with_first(self, items: Sequence[Item]) -> UnloadedPrefix:
         """Return a copy that has all its items in memory again. The missing items are taken from
         the start of `items`."""
         first = items[: self.unread_count]
@@ -267,7 +267,7 @@ class Window:
             yield from reversed(self.items_from(start)[: stop - start])
             stop, step = start, 2 * step
 
-    def copy(self) -> "Window":
+    def copy(self) -> Window:
         """Return a snapshot of the whole window, for a reader that awaits or runs in another
         thread."""
         items = self.items[:]
@@ -707,7 +707,7 @@ class Window:
             min(self.stored_count, self.unloaded.totals.count), read
         )
 
-    def with_recent(self, items: Iterable[Item]) -> "Window":
+    def with_recent(self, items: Iterable[Item]) -> Window:
         """Return a new window that shares this window's old items (`unloaded`), followed by `items`
         in place of its newer items (`recent`). Call `unload_closed` directly before."""
         stored_count = min(self.stored_count, self.unloaded.totals.count)

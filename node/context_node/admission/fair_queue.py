@@ -97,9 +97,9 @@ class Flow:
     """One client's waiting requests of one kind, such as reads or writes. Also tracks the time and
     memory that such requests use, so that clients get fair shares."""
 
-    new: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
+    new: OrderedDict[Ticket, None] = field(default_factory=OrderedDict)
     """The client's queued requests that have not started yet, oldest first."""
-    paused: "OrderedDict[Ticket, None]" = field(default_factory=OrderedDict)
+    paused: OrderedDict[Ticket, None] = field(default_factory=OrderedDict)
     """Long-running requests that have paused to let others run, and are waiting to resume."""
     prefers_new: bool = False
     spent_s: float = 0.0

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import Context, ContextVar, Token
 from dataclasses import dataclass, field
-from typing import ParamSpec, TypeVar, cast
+from typing import cast
 from weakref import WeakValueDictionary
 
 from context_node.admission.fair_queue import REQUEST_BYTES, FairQueue, Flow, FlowId, Ticket
@@ -30,8 +30,6 @@ COPIES = 4
 """Multiplier for estimating the memory needed to read stored data. The data is in memory several
 times at once: as database rows, as Python objects and in encoded form."""
 
-P = ParamSpec("P")
-Result = TypeVar("Result")
 
 Caller = tuple[FlowId, bool, int | None]
 """Information sent with a request that is forwarded to another node, so that the client's limits
@@ -72,7 +70,7 @@ class Admission:
 
     async def admit(
         self, flow: FlowId, body_bytes: int = 0, is_new: bool = True, is_reservation: bool = False
-    ) -> "Admitted":
+    ) -> Admitted:
         """Wait until the node has capacity for a request, or raise `Overloaded`. Handle the request
         inside the returned context manager.
 
@@ -96,7 +94,7 @@ class Admission:
                 raise
         return Admitted(self, flow, ticket)
 
-    async def admit_call(self, caller: Caller) -> "Admitted":
+    async def admit_call(self, caller: Caller) -> Admitted:
         """Wait until this node has capacity for a request that another node has forwarded. No
         memory is reserved for the body, because the forwarding node already accounts for it."""
         (client, lane), is_new, room = caller
@@ -223,7 +221,7 @@ class Admitted:
     """Tracks the extra memory that this request has reserved for a large read; None if it has
     reserved none."""
     reserving: asyncio.Lock | None = None
-    _token: "Token[Admitted | None]" = field(init=False, repr=False)
+    _token: Token[Admitted | None] = field(init=False, repr=False)
 
     @property
     def body_bytes(self) -> int:
@@ -231,7 +229,7 @@ class Admitted:
         that the client declared, and is corrected once the body has been read and decompressed."""
         return self.ticket.held_bytes - REQUEST_BYTES
 
-    def __enter__(self) -> "Admitted":
+    def __enter__(self) -> Admitted:
         self._token = _CURRENT.set(self)
         return self
 
@@ -263,7 +261,7 @@ async def next_slice() -> None:
         await request.admission.resume(request.ticket)
 
 
-async def in_slices(results: Iterable[Result]) -> list[Result]:
+async def in_slices[Result](results: Iterable[Result]) -> list[Result]:
     """Collect a slow generator's results into a list, letting other requests run between them."""
     collected = []
     for result in results:
@@ -284,7 +282,7 @@ async def take_turn() -> None:
 
 
 @asynccontextmanager
-async def idle(wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
+async def idle[Result](wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
     """Let the current request wait for something without counting as a request in progress, and
     admit it again for the block, which gets the result of `wait`."""
     if (request := _CURRENT.get()) is None:
@@ -296,14 +294,16 @@ async def idle(wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
         yield result
 
 
-async def in_thread(work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs) -> Result:
+async def in_thread[**P, Result](
+    work: Callable[P, Result], *args: P.args, **kwargs: P.kwargs
+) -> Result:
     """Run `work` in a worker thread and return its result. If the current request's client is
     already using all the threads that it is allowed, wait for one to finish first."""
     async with thread_job():
         return await asyncio.to_thread(work, *args, **kwargs)
 
 
-async def in_thread_if(is_slow: bool, work: Callable[[], Result]) -> Result:
+async def in_thread_if[Result](is_slow: bool, work: Callable[[], Result]) -> Result:
     """Run `work` in a thread if `is_slow`, and otherwise directly, which is cheaper for quick
     work."""
     return await in_thread(work) if is_slow else work()
@@ -392,7 +392,7 @@ def next_caller() -> Caller | None:
     return request.flow, may_be_refused, request.room_bytes
 
 
-async def gather_all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
+async def gather_all[Result](calls: Iterable[Awaitable[Result]]) -> list[Result]:
     """Run calls concurrently and return their results. The first error is raised only after all
     have ended, so that no call is left running."""
     results = await asyncio.gather(*calls, return_exceptions=True)

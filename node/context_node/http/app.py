@@ -64,7 +64,7 @@ def build_app(
     host: str = "127.0.0.1",
     allowed_hosts: Iterable[str] = (),
     access_log: bool = False,
-    tracer: "Tracer | None" = None,
+    tracer: Tracer | None = None,
     admin: ClusterAdmin | None = None,
     overview: ClusterAdmin | LocalStatus | None = None,
     ticket_keys: Callable[[], tuple[bytes, ...]] | None = None,

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import msgspec
@@ -81,8 +81,6 @@ _ID = re.compile(r"[A-Za-z0-9._:~@-]+\Z")
 _SHA256 = re.compile(r"[0-9a-fA-F]{64}\Z")
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _encode = msgspec.json.Encoder().encode
-
-Result = TypeVar("Result")
 
 
 class Call:
@@ -155,7 +153,7 @@ class Call:
         self.headers["Location"] = f"/v1/contexts/{context_id}"
 
     @asynccontextmanager
-    async def idle(self, wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
+    async def idle[Result](self, wait: Callable[[], Awaitable[Result]]) -> AsyncIterator[Result]:
         """Wait for an app, as `scheduler.idle` does, and leave that time out of the latency."""
 
         async def timed() -> Result:
@@ -544,7 +542,7 @@ def audited(route: Route, handler: Handler) -> Handler:
         except ApiError as error:
             details.outcome = error.code
             raise
-        except (asyncio.CancelledError, ConnectionError):
+        except asyncio.CancelledError, ConnectionError:
             # A write may still commit after its request has ended.
             details.outcome = OutcomeUnknown.code
             raise

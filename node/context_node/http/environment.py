@@ -68,7 +68,7 @@ class Slot:
         self.close_code = WSCloseCode.OK
         self._task: asyncio.Task[object] | None = None
 
-    def attach(self, task: "asyncio.Task[object] | None") -> None:
+    def attach(self, task: asyncio.Task[object] | None) -> None:
         """Register the task that serves this stream, so that `stop` can cancel it. Pass None when
         it has sent the last event."""
         self._task = task

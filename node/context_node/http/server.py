@@ -70,7 +70,7 @@ END_OF_HEADERS = b"\r\n\r\n"
 
 async def serve(
     app: web.Application, host: str, port: int, tls: ssl.SSLContext | None = None
-) -> "HttpServer":
+) -> HttpServer:
     """Serve an application from `build_app`. The caller must stop the returned server.
 
     Port 0 selects a free port. With `tls` the server speaks HTTPS. Raises `OSError` if it cannot
@@ -123,7 +123,7 @@ class HttpServer:
         self,
         runner: web.AppRunner,
         listeners: list[asyncio.Server],
-        connections: "ClientConnections",
+        connections: ClientConnections,
         scheme: str,
     ) -> None:
         self._runner = runner
@@ -205,7 +205,7 @@ class ClientConnections:
         received so far, oldest first."""
         self._incomplete_bytes = 0
 
-    def admit(self, connection: "ClientConnection") -> bool:
+    def admit(self, connection: ClientConnection) -> bool:
         """Register a new connection, and return whether there was room for it.
 
         At the connection limit, the longest idle connection is closed to make room, preferably one
@@ -220,18 +220,18 @@ class ClientConnections:
         self.metrics.connections += 1
         return True
 
-    def mark_authenticated(self, connection: "ClientConnection") -> None:
+    def mark_authenticated(self, connection: ClientConnection) -> None:
         if connection in self._unauthenticated:
             del self._unauthenticated[connection]
             self._authenticated[connection] = None
 
-    def mark_used(self, connection: "ClientConnection") -> None:
+    def mark_used(self, connection: ClientConnection) -> None:
         if connection in self._authenticated:
             self._authenticated.move_to_end(connection)
         elif connection in self._unauthenticated:
             self._unauthenticated.move_to_end(connection)
 
-    def add_header_bytes(self, connection: "ClientConnection", size: int) -> None:
+    def add_header_bytes(self, connection: ClientConnection, size: int) -> None:
         """Record that a connection has received `size` more bytes of request headers that are still
         incomplete.
 
@@ -244,10 +244,10 @@ class ClientConnections:
             self.metrics.rejected_headers += 1
             next(iter(self._incomplete)).disconnect()
 
-    def release_header_bytes(self, connection: "ClientConnection") -> None:
+    def release_header_bytes(self, connection: ClientConnection) -> None:
         self._incomplete_bytes -= self._incomplete.pop(connection, 0)
 
-    def remove(self, connection: "ClientConnection") -> None:
+    def remove(self, connection: ClientConnection) -> None:
         self.release_header_bytes(connection)
         self._unauthenticated.pop(connection, None)
         self._authenticated.pop(connection, None)
@@ -257,7 +257,7 @@ class ClientConnections:
         for connection in (*self._unauthenticated, *self._authenticated):
             connection.disconnect()
 
-    def _evict_idle(self, among: "OrderedDict[ClientConnection, None]") -> bool:
+    def _evict_idle(self, among: OrderedDict[ClientConnection, None]) -> bool:
         for _ in range(len(among)):
             connection = next(iter(among))
             if not connection.is_busy:
@@ -382,7 +382,7 @@ class ClientConnection(asyncio.Protocol, WatchedConnection):
 
     # The transport of aiohttp.
 
-    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         if self.is_busy:
             self._socket.write(data)
         else:
@@ -519,7 +519,7 @@ async def _discard(body: StreamReader) -> None:
         async with asyncio.timeout(DISCARD_S):
             while size < DISCARD_BYTES_MAX and (chunk := await body.readany()):
                 size += len(chunk)
-    except (TimeoutError, HttpProcessingError, web.RequestPayloadError, ConnectionError):
+    except TimeoutError, HttpProcessingError, web.RequestPayloadError, ConnectionError:
         pass  # The body is truncated or malformed, and the response is already sent.
 
 

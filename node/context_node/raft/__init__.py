@@ -185,7 +185,7 @@ class HardState(NamedTuple):
     vote: int
     commit: int
 
-    def merged(self, other: "HardState") -> "HardState":
+    def merged(self, other: HardState) -> HardState:
         """Combine two saved versions of a replica's term, vote and commit index, keeping the newest
         values. Raises `ValueError` if they show two different votes in one term, which Raft
         forbids."""
@@ -258,7 +258,7 @@ class ConfState:
         )
 
     @classmethod
-    def decode(cls, data: bytes) -> "ConfState":
+    def decode(cls, data: bytes) -> ConfState:
         """Decode a Raft group's membership from bytes. Empty bytes give a group without members,
         and invalid bytes raise `ValueError`."""
         voters, learners, outgoing, upcoming, auto_leave = decode_conf_state(data)

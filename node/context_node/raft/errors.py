@@ -32,7 +32,7 @@ class NotLeader(_ReplicaError):
         super().__init__(group_id, replica_id, f"this replica is not the leader; {known}")
         self.leader_id = leader_id
 
-    def __reduce__(self) -> tuple[type["NotLeader"], tuple[int, int, int]]:
+    def __reduce__(self) -> tuple[type[NotLeader], tuple[int, int, int]]:
         return type(self), (self.group_id, self.replica_id, self.leader_id)
 
 

@@ -90,7 +90,7 @@ def raise_files_limit() -> int:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return soft  # some systems refuse a limit above the kernel's own (macOS: "unlimited")
     return hard
 

@@ -369,7 +369,7 @@ def _service_metrics(services: Mapping[OutsideService, ServiceHealth]) -> Iterat
     yield from (healthy, failures)
 
 
-def archive_metrics(archiver: "Archiver", cold: "ColdReads") -> Iterator[Metric]:
+def archive_metrics(archiver: Archiver, cold: ColdReads) -> Iterator[Metric]:
     """Yield the archiver's metrics for the shards that the node leads, and the metrics of reads
     from Postgres."""
     counters = archiver.counters
@@ -495,7 +495,7 @@ def _sizes(shards: ShardDirectory, prefixes: list[str]) -> list[int]:
     return sizes
 
 
-def _embedding_metrics(embeddings: "Embeddings | None") -> Iterator[Metric]:
+def _embedding_metrics(embeddings: Embeddings | None) -> Iterator[Metric]:
     """Yield the metrics of the embedding model and its queue. They are 0 on a node without a
     model."""
     counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters

@@ -235,7 +235,7 @@ class Node:
             has_corrupt_files=lambda: bool(self.service.files.corrupt),
         )
 
-    def _make_embeddings(self) -> "Embeddings | None":
+    def _make_embeddings(self) -> Embeddings | None:
         if self.options.embeddings.model is None:
             return None
         from context_node.jobs.embeddings.embeddings import Embeddings  # It loads NumPy.
@@ -575,14 +575,14 @@ class Node:
 
     # --- failed tasks -------------------------------------------------------------------------
 
-    def _task_failed(self, _task: "asyncio.Task[None]", error: BaseException) -> None:
+    def _task_failed(self, _task: asyncio.Task[None], error: BaseException) -> None:
         engine = self.store.engine
         if isinstance(error, StoreRemoved) and engine is not None and not engine.is_failed:
             # Record the removal, so that the next start does not use the replicas left on the disk.
             engine.with_log(lambda log: log.notes.note_removed())
         self._on_fatal(error)
 
-    def _harmless_task_failed(self, task: "asyncio.Task[None]", error: BaseException) -> None:
+    def _harmless_task_failed(self, task: asyncio.Task[None], error: BaseException) -> None:
         self._loop.call_exception_handler(
             {"message": f"{task.get_name()} failed", "exception": error, "task": task}
         )
@@ -592,7 +592,7 @@ class Tasks:
     """A group of background tasks that can be cancelled together. `on_failure` is called with each
     failed task and its error."""
 
-    def __init__(self, on_failure: Callable[["asyncio.Task[None]", BaseException], None]) -> None:
+    def __init__(self, on_failure: Callable[[asyncio.Task[None], BaseException], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._on_failure = on_failure
         self.running: dict[asyncio.Task[None], None] = {}
@@ -603,7 +603,7 @@ class Tasks:
         self.running[task] = None
         task.add_done_callback(self._done)
 
-    def _done(self, task: "asyncio.Task[None]") -> None:
+    def _done(self, task: asyncio.Task[None]) -> None:
         self.running.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_failure(task, error)

@@ -8,7 +8,7 @@ that its contexts use.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -59,8 +59,6 @@ from context_windows.window.synthetic_items import ListItem
 STEP_MESSAGES_MAX, STEP_CHARS_MAX = 32, 4096
 """The most messages and characters to tokenize before letting other requests run. That much takes
 about 1 ms."""
-
-Result = TypeVar("Result")
 
 
 class MessagePreparer:
@@ -116,7 +114,7 @@ class MessagePreparer:
             return first + await self._make(messages[half:], *settings)
         return await self.in_thread(partial(prepare_all, messages, *settings))
 
-    async def in_thread(self, count: Callable[[], Result]) -> Result:
+    async def in_thread[Result](self, count: Callable[[], Result]) -> Result:
         """Run a slow token count in a thread, once one of the counting threads is free."""
         async with thread_job(), self._free:
             return await asyncio.to_thread(count)

@@ -25,7 +25,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast, get_type_hints
+from typing import Any, Concatenate, cast, get_type_hints
 
 from context_node.admission.scheduler import Admission, Caller, next_caller
 from context_node.cluster.nodes.endpoint import Endpoint
@@ -67,7 +67,7 @@ class Operations:
     `@write`. Subclasses add their dependencies as dataclass fields."""
 
     shards: ShardDirectory
-    router: "OperationRouter | None"
+    router: OperationRouter | None
     """Forwards operations to other nodes; None on a standalone node."""
     write_locks: WriteLocks
     rules: Rules
@@ -75,19 +75,22 @@ class Operations:
     """Returns the current Unix time in milliseconds, for timestamping writes."""
 
 
-Self = TypeVar("Self", bound=Operations)
-P = ParamSpec("P")
-Result = TypeVar("Result")
-Method = Callable[Concatenate[Self, P], Coroutine[Any, Any, Result]]
+type Method[Self: Operations, **P, Result] = Callable[
+    Concatenate[Self, P], Coroutine[Any, Any, Result]
+]
 
 
-def read(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
+def read[Self: Operations, **P, Result](
+    on: On,
+) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
     """Decorate a read-only method so that its calls are forwarded to the right node, as in
     `@read(On.SHARD_LEADER)`. A call raises `Unavailable` if that node's response is lost."""
     return lambda method: _declare(method, on, is_write=False)
 
 
-def write(on: On) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
+def write[Self: Operations, **P, Result](
+    on: On,
+) -> Callable[[Method[Self, P, Result]], Method[Self, P, Result]]:
     """Decorate a method that changes data, so that calls are forwarded to the right node. `on` says
     which node that is, such as the shard's leader.
 
@@ -111,7 +114,9 @@ _OPERATIONS: defaultdict[str, list[_Operation]] = defaultdict(list)
 class."""
 
 
-def _declare(method: Method[Self, P, Result], on: On, *, is_write: bool) -> Method[Self, P, Result]:
+def _declare[Self: Operations, **P, Result](
+    method: Method[Self, P, Result], on: On, *, is_write: bool
+) -> Method[Self, P, Result]:
     name, signature = f"service.{method.__name__}", inspect.signature(method)
     types = {"caller": Caller | None, **get_type_hints(method)}
     operation = _Operation(on, RemoteCall(name, types, is_write=is_write), method)

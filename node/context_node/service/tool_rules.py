@@ -32,7 +32,7 @@ class ToolRules(NamedTuple):
     approvals: Approvals = Approvals()
     read_only: frozenset[str] = frozenset()
 
-    def adding(self, always: Collection[str], conditional: Collection[str]) -> "ToolRules":
+    def adding(self, always: Collection[str], conditional: Collection[str]) -> ToolRules:
         if not (always or conditional):
             return self
         old = self.approvals

@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from context_node.state.api.errors import Stale, Unavailable
@@ -32,8 +32,6 @@ FREE_ATTEMPTS = 2
 
 RETRIES_MAX = 8
 """How often it is then tried while they wait. Those that had begun can still come first."""
-
-Result = TypeVar("Result")
 
 
 class _Mutex(asyncio.Lock):
@@ -82,7 +80,7 @@ class WriteLocks:
     def __init__(self) -> None:
         self._locks = WeakValueDictionary[str, _ContextLock]()
 
-    async def repeat(
+    async def repeat[Result](
         self, context_id: str, attempt: Callable[[], Awaitable[Result]], *, is_urgent: bool = False
     ) -> Result:
         """Call `attempt` until it does not raise `Stale`, and return its result. Raises

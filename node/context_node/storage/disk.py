@@ -372,7 +372,7 @@ class Worker:
                 return
 
 
-def settle(future: "asyncio.Future[Any]", result: Any, error: BaseException | None) -> None:
+def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
     """Complete `future` with `result`, or with `error` if there is one. Do nothing if the future is
     already done or cancelled."""
     if future.done():

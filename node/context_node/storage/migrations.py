@@ -95,7 +95,7 @@ def note_format(database: apsw.Connection, scripts: Sequence[Scripts]) -> None:
     is stored too, so that an older release can downgrade the file."""
     database.execute("DELETE FROM meta WHERE key GLOB 'down/*'")
     downs = [(f"down/{number}", each.down) for number, each in enumerate(scripts, FIRST_FORMAT + 1)]
-    rows = [("format", DATA_FORMAT), ("release", __version__), *downs]
+    rows: list[tuple[str, int | str]] = [("format", DATA_FORMAT), ("release", __version__), *downs]
     database.executemany("INSERT OR REPLACE INTO meta VALUES(?,?)", rows)
 
 

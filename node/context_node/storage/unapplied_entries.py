@@ -73,7 +73,7 @@ def _is_behind(state_path: str, disk: DiskAccess, index: int) -> bool:
         state.pragma("locking_mode", "EXCLUSIVE")  # Otherwise SQLite creates another file.
         found = state.execute("SELECT value FROM meta WHERE key='format'").get
         return found < FIRST_FORMAT or read_applied(state).index < index
-    except (apsw.Error, KeyError, TypeError):
+    except apsw.Error, KeyError, TypeError:
         return False
     finally:
         if state is not None:

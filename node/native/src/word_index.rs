@@ -76,8 +76,8 @@ fn change_block(
 ) -> PyResult<(Vec<u8>, Vec<u8>, Vec<u8>)> {
     let invalid = || PyValueError::new_err("the ends of the block are out of range");
     let (mut pairs, mut start) = (Vec::new(), 0);
-    for (hash, end) in numbers(hashes).zip(ends.chunks_exact(2)) {
-        let end = usize::from(u16::from_ne_bytes([end[0], end[1]]));
+    for (hash, end) in numbers(hashes).zip(ends.as_chunks::<2>().0) {
+        let end = usize::from(u16::from_ne_bytes(*end));
         let own = offsets.get(start..end).ok_or_else(invalid)?.iter();
         pairs.extend(own.filter(|at| !removed.contains(at)).map(|&at| (hash, at)));
         start = end;
@@ -97,6 +97,8 @@ fn change_block(
 }
 
 pub fn numbers(data: &[u8]) -> impl Iterator<Item = u32> + '_ {
-    data.chunks_exact(4)
+    data.as_chunks::<4>()
+        .0
+        .iter()
         .map(|four| u32::from_ne_bytes([four[0], four[1], four[2], four[3]]))
 }

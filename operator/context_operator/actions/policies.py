@@ -165,7 +165,7 @@ class PolicyKeeper:
 
     async def _put(
         self, admin: OperatorAdmin, policy: ContextPolicy
-    ) -> "AcceptedPolicy | Problem | None":
+    ) -> AcceptedPolicy | Problem | None:
         """Send a policy to the cluster. Returns an `AcceptedPolicy` on success, a `Problem`
         if the policy is rejected, or None after a temporary failure. Raises `AdminError` if the
         node does not respond."""
@@ -210,7 +210,7 @@ class PolicyKeeper:
     async def _report(
         self,
         policy: ContextPolicy,
-        response: "AcceptedPolicy | Problem",
+        response: AcceptedPolicy | Problem,
         reports: list[NodePolicies],
         first: str,
     ) -> bool:

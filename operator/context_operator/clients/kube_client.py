@@ -75,7 +75,7 @@ class KubeClient:
         self._api = api
 
     @staticmethod
-    def connect() -> "KubeClient":
+    def connect() -> KubeClient:
         """Connect with the service account of the pod, or else with `KUBECONFIG`. Raises
         `KubeError`."""
         settings = client.Configuration()
@@ -291,6 +291,6 @@ def _status_message(body: object) -> str:
     """Extract the message from a Kubernetes error response, or return an empty string."""
     try:
         value = json.loads(body)  # type: ignore[arg-type]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return ""
     return str(value.get("message", "")) if isinstance(value, dict) else ""

@@ -295,7 +295,7 @@ class CredentialKeeper:
         try:
             lines = entries(found).get(names.KEYS_FILE, "").splitlines()
             by_id = {identity.parse_line(line).id: line for line in lines}
-        except (Unusable, msgspec.DecodeError):
+        except Unusable, msgspec.DecodeError:
             return _KeyFile([], {})
         ids = (found["metadata"].get("annotations") or {}).get(names.CONTEXT_KEYS, "").split()
         return _KeyFile(lines, {one: by_id[one] for one in ids if one in by_id})

@@ -104,7 +104,7 @@ class LastMove:
     other_uids: tuple[str, ...]
 
     @classmethod
-    def parse(cls, text: str) -> "LastMove | None":
+    def parse(cls, text: str) -> LastMove | None:
         """Read what `encode` has written. Returns None for any other text, which can cost at most
         one more move."""
         match text.split():
@@ -306,7 +306,7 @@ class ReconcileOutcome:
     `spec.scaleDown.drainTimeout`."""
     stalls: tuple[Diagnosis, ...] = ()
 
-    def with_stall(self, reason: str, message: str) -> "ReconcileOutcome":
+    def with_stall(self, reason: str, message: str) -> ReconcileOutcome:
         """Return a copy of this reconcile result that marks the cluster as `Stalled`.
 
         Use this only for problems that the user must fix, because deployment tools treat `Stalled`

@@ -41,7 +41,7 @@ def backup_age_s_max(schedule: str, time_zone: str = "Etc/UTC") -> int | None:
     """
     try:
         gap_s = int(_longest_gap_s(schedule.strip(), ZoneInfo(time_zone)))
-    except (CronSimError, ValueError, ZoneInfoNotFoundError):
+    except CronSimError, ValueError, ZoneInfoNotFoundError:
         return None
     return gap_s + min(max(gap_s, GRACE_S_MIN), GRACE_S_MAX)
 

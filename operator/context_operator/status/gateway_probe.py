@@ -59,5 +59,5 @@ async def _ask(http: aiohttp.ClientSession, pod: Object) -> _Report | None:
     try:
         async with http.get(url, allow_redirects=False) as response:
             return msgspec.json.decode(await response.content.read(BYTES_MAX), type=_Report)
-    except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError, UnicodeDecodeError):
+    except aiohttp.ClientError, TimeoutError, msgspec.DecodeError, UnicodeDecodeError:
         return None

@@ -22,7 +22,7 @@ class ScriptedModel(BaseChatModel):
     def _llm_type(self) -> str:
         return "scripted"
 
-    def bind_tools(self, tools: Sequence[Any], **options: Any) -> "ScriptedModel":
+    def bind_tools(self, tools: Sequence[Any], **options: Any) -> ScriptedModel:
         return self
 
     def _generate(self, messages: list[BaseMessage], *_: Any, **options: Any) -> ChatResult:

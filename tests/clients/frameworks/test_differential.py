@@ -11,7 +11,7 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import agent_framework as af
 import agents
@@ -75,7 +75,7 @@ class Setup(NamedTuple):
         return {"budget": BUDGET, "metadata": {"user": self.id}}
 
 
-App: TypeAlias = tuple[Callable[[str, bool], Awaitable[Any]], list[list[Any]]]
+type App = tuple[Callable[[str, bool], Awaitable[Any]], list[list[Any]]]
 """Asks a question, with or without the picture, and has the inputs of the model. Each answer takes
 one call of the tool."""
 
@@ -219,7 +219,7 @@ APPS: dict[str, Callable[[Setup], App]] = {
     },
 }
 
-Fact: TypeAlias = tuple[str, str]
+type Fact = tuple[str, str]
 """A thing that a model reads: its kind, which is the role for a text, and its content."""
 
 

@@ -4,7 +4,7 @@ millisecond in another order, repeated words that are taken for a retry, and los
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 from agent_framework import Content, Message
@@ -30,7 +30,7 @@ from contextstore.frameworks.pydantic_ai import ContextStoreHistory
 TURNS = 12
 FOUND = "found " * 10
 
-Seat: TypeAlias = tuple[Callable[[str], Awaitable[Any]], Callable[[], Awaitable[Any]]]
+type Seat = tuple[Callable[[str], Awaitable[Any]], Callable[[], Awaitable[Any]]]
 """Adds a turn with a call of this id, and reads the conversation. A turn is "Go on.", the call, its
 result and "Yes."."""
 
@@ -105,7 +105,7 @@ def google_adk(chat_id: str, store: AsyncStore, budget: int | None) -> Seat:
                     session = session or await service.create_session(**names)
                     await service.append_event(session, event)
                     break
-                except (AlreadyExistsError, StaleSessionError):
+                except AlreadyExistsError, StaleSessionError:
                     continue  # Another writer was faster.
 
     async def read() -> list[types.Content | None]:

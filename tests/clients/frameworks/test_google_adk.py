@@ -34,7 +34,7 @@ class Scripted(BaseLlm):
 
     async def generate_content_async(
         self, llm_request: LlmRequest, stream: bool = False
-    ) -> AsyncGenerator[LlmResponse, None]:
+    ) -> AsyncGenerator[LlmResponse]:
         self.seen.append(len(llm_request.contents))
         last = llm_request.contents[-1].parts[-1]
         part = (

@@ -41,7 +41,7 @@ class Scripted(BaseLlm):
 
     async def generate_content_async(
         self, llm_request: LlmRequest, stream: bool = False
-    ) -> AsyncGenerator[LlmResponse, None]:
+    ) -> AsyncGenerator[LlmResponse]:
         contents = llm_request.contents
         self.inputs.append([each.model_dump(mode="json", exclude_none=True) for each in contents])
         if self.is_failing:

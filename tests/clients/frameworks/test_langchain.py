@@ -35,7 +35,7 @@ class Model(BaseChatModel):
     def _llm_type(self) -> str:
         return "scripted"
 
-    def bind_tools(self, tools: Any, **options: Any) -> "Model":
+    def bind_tools(self, tools: Any, **options: Any) -> Model:
         return self
 
     def _generate(self, messages: list[BaseMessage], *_: Any, **options: Any) -> ChatResult:

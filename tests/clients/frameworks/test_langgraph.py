@@ -33,7 +33,7 @@ from contextstore.frameworks.langgraph import ContextStoreSaver
 
 async def test_the_checkpointer_passes_langgraphs_own_tests(store: Store) -> None:
     @checkpointer_test(name="ContextStoreSaver")
-    async def saver() -> AsyncGenerator[ContextStoreSaver, None]:
+    async def saver() -> AsyncGenerator[ContextStoreSaver]:
         yield ContextStoreSaver(store)
 
     report = await validate(saver)

@@ -66,7 +66,7 @@ def smallest(rejection: Rejection) -> Origin:
     def is_refused(talk: Talk) -> bool:
         try:
             window = origin._replace(talk=talk).window()
-        except (AssertionError, LookupError):  # no app makes such messages
+        except AssertionError, LookupError:  # no app makes such messages
             return False
         problems = validate_all([window])[0]
         return bool(problems) and problem_kind(problems[0]) == problem_kind(rejection.problem)

@@ -39,7 +39,7 @@ def read(signature: str) -> Signed | None:
     try:
         decoded = base64.b64decode(signature.replace("-", "+").replace("_", "/"), validate=True)
         fields = json.loads(decoded)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None
     if not isinstance(fields, list) or fields[:1] != ["validator"]:
         return None

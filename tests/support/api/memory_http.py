@@ -53,7 +53,7 @@ class _Connection(asyncio.Transport):
         self.received = b""
         self.closed = asyncio.Event()
 
-    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+    def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         self.received += data
 
     def is_closing(self) -> bool:

@@ -54,7 +54,7 @@ def _give_to_postgres(path: Path) -> None:
 
 
 @cache
-def _template() -> "tempfile.TemporaryDirectory[str]":
+def _template() -> tempfile.TemporaryDirectory[str]:
     """A folder with a new data directory. To copy it takes a tenth of the time of `initdb`."""
     initdb, made = programs() / "initdb", tempfile.TemporaryDirectory(prefix="contextstore-pg-")
     atexit.register(made.cleanup)
@@ -98,7 +98,7 @@ class PostgresServer:
         address = f"127.0.0.1:{self.port}"
         return f"postgresql://{USER}:{password}@{address}/postgres?sslmode=disable"
 
-    def start(self) -> "PostgresServer":
+    def start(self) -> PostgresServer:
         words = [
             str(self._bin / "postgres"),
             "-D",
@@ -121,7 +121,7 @@ class PostgresServer:
         wait_until(self._responds, "Postgres to respond", START_DEADLINE_S, every_s=0.02)
         return self
 
-    def follow(self, primary: "PostgresServer") -> None:
+    def follow(self, primary: PostgresServer) -> None:
         """Become a streaming standby of another server, with a copy of its data."""
         self.stop(signal.SIGQUIT)
         shutil.rmtree(self.data)
@@ -129,7 +129,7 @@ class PostgresServer:
         subprocess.run([self._bin / "pg_basebackup", *words], check=True, **_identity())
         self.start()
 
-    def take_over(self, primary: "PostgresServer") -> None:
+    def take_over(self, primary: PostgresServer) -> None:
         """Crash the primary, and promote this stopped standby at its address."""
         primary.stop(signal.SIGQUIT)
         self.port = primary.port

@@ -53,7 +53,7 @@ class Job:
     def text(self) -> str:
         return self.texts[-1]
 
-    async def shown(self, words: int = 1) -> "Job":
+    async def shown(self, words: int = 1) -> Job:
         """Wait until the page shows so many words."""
         async with asyncio.timeout(DEADLINE_S):
             while self.text.count(" ") < words:
@@ -61,7 +61,7 @@ class Job:
                 await asyncio.sleep(0.02)
         return self
 
-    async def done(self) -> "Job":
+    async def done(self) -> Job:
         async with asyncio.timeout(DEADLINE_S):
             while not self.is_done:  # noqa: ASYNC110 - another process ends it
                 await asyncio.sleep(0.02)

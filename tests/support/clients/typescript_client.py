@@ -14,7 +14,7 @@ INSTALLED = CLIENT / "node_modules"
 
 def npm(
     *arguments: str, folder: Path = CLIENT, stdin: str = "", **environment: str
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run npm in a folder. The output has both streams."""
     return subprocess.run(
         ["npm", *arguments],
@@ -49,7 +49,7 @@ def build_client() -> str:
     """Install the client's packages, and build it if its code has changed: other tests may use it
     at the same time. Returns what is missing, "" if nothing is."""
     if shutil.which("npm") is None:
-        return "Node.js 20 or later, with npm, is not installed"
+        return "Node.js 26 or later, with npm, is not installed"
     with (CLIENT / ".build.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         missing = install(CLIENT)
@@ -76,7 +76,7 @@ def create_app(folder: Path, packages: Iterable[Path]) -> None:
 
 
 def write_module(file: Path, code: str) -> None:
-    """Write TypeScript as JavaScript, as Node.js 20 reads only that."""
+    """Write TypeScript as JavaScript."""
     command = [str(INSTALLED / ".bin/esbuild"), "--loader=ts", "--log-level=error"]
     with file.open("w") as written:
         subprocess.run(command, input=code, stdout=written, text=True, check=True)

@@ -60,7 +60,7 @@ def browser(port: int, user: str = "ada") -> httpx.Client:
 class Tab:
     """Reads a chat's live route, as a page does."""
 
-    def __init__(self, response: httpx.Response, earlier: "Tab | None") -> None:
+    def __init__(self, response: httpx.Response, earlier: Tab | None) -> None:
         self.messages: list[dict[str, Any]] = earlier.messages if earlier else []
         self.last_event_id = ""
         self._lines = response.raise_for_status().iter_lines()

@@ -26,7 +26,7 @@ QUIET = TransportLimits(
 class Peer:
     """A transport that records its messages, requests and connections."""
 
-    existing: ClassVar["weakref.WeakSet[Peer]"] = weakref.WeakSet()
+    existing: ClassVar[weakref.WeakSet[Peer]] = weakref.WeakSet()
 
     def __init__(
         self,
@@ -73,11 +73,11 @@ class Peer:
             await self._respond(peer, payload) if self._respond is not None else b"re: " + payload
         )
 
-    async def listen(self, port: int = 0) -> "Peer":
+    async def listen(self, port: int = 0) -> Peer:
         self.port = await self.transport.listen(HOST, port)
         return self
 
-    async def dial(self, other: "Peer", port: int | None = None) -> None:
+    async def dial(self, other: Peer, port: int | None = None) -> None:
         """Connect to the other peer, through a proxy if its port is given."""
         self.transport.connect(other.number, HOST, port or other.port, other.store)
         await until(
@@ -85,7 +85,7 @@ class Peer:
             f"{self.number} is connected to {other.number}",
         )
 
-    async def ask(self, other: "Peer", payload: bytes, timeout_s: float = 30.0) -> bytes:
+    async def ask(self, other: Peer, payload: bytes, timeout_s: float = 30.0) -> bytes:
         return await self.transport.request(other.number, payload, timeout_s)
 
     @property
@@ -118,7 +118,7 @@ class Proxy:
         self.chunks = {"forth": 0, "back": 0}
         self.change: dict[str, Callable[[bytes], bytes]] = {}
 
-    async def start(self) -> "Proxy":
+    async def start(self) -> Proxy:
         server = await asyncio.start_server(self._pass, HOST, 0)
         self.port = server.sockets[0].getsockname()[1]
         self._stack.push_async_callback(self._close, server)
@@ -135,7 +135,7 @@ class Proxy:
             await asyncio.gather(
                 self._pump("forth", reader, back, gate), self._pump("back", there, writer, gate)
             )
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             writer.transport.abort()

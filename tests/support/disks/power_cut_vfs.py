@@ -238,7 +238,7 @@ class PowerCutDisk(DiskAccess):
 
     # --- the next start -----------------------------------------------------------------------
 
-    def after_power_cut(self, rng: random.Random, cut_at: int | None = None) -> "PowerCutDisk":
+    def after_power_cut(self, rng: random.Random, cut_at: int | None = None) -> PowerCutDisk:
         """The disk that the next start finds. `rng` decides which unsynced changes survive. This
         disk stays without power."""
         self.has_power, self.cut_at = False, 0
@@ -255,7 +255,7 @@ class PowerCutDisk(DiskAccess):
             files[name] = _surviving_content(inode, rng)
         return PowerCutDisk(files, cut_at)
 
-    def after_process_kill(self) -> "PowerCutDisk":
+    def after_process_kill(self) -> PowerCutDisk:
         """The disk that the next start finds if only the process died: unsynced changes survive in
         the page cache."""
         self.has_power, self.cut_at = False, 0
@@ -290,7 +290,7 @@ class _Vfs(apsw.VFS):
         self._disk = disk
         super().__init__(name, base="")
 
-    def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> "_File":  # type: ignore[override]
+    def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> _File:  # type: ignore[override]
         disk = self._disk
         path = (
             name.filename()

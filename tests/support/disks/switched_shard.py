@@ -1,7 +1,7 @@
 """Switches the branches of a `StoredShard`, with the windows that the service reads for that."""
 
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from context_node.service.history import HistoryReader
 from context_node.service.windows.loader import WindowLoader
@@ -14,8 +14,6 @@ from context_windows.window.ranges import Range
 from support.contexts.window_messages import RULES
 from support.disks.stored_shard import StoredShard
 
-T = TypeVar("T")
-
 
 class _Leader(HistoryReader):
     """What the service needs of a replica, its store, its flusher and its history."""
@@ -26,7 +24,7 @@ class _Leader(HistoryReader):
         self.machine = shard.machine
         self.loader = WindowLoader(self, _keep_counts, RULES)
 
-    def rules_in_force(self, rules: T) -> T:
+    def rules_in_force[T](self, rules: T) -> T:
         return rules
 
     async def stored(self) -> None:
@@ -54,7 +52,7 @@ async def _keep_counts(*_: object) -> tuple[()]:
     return ()
 
 
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
+def _run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """The result of a coroutine that at most lets other tasks run."""
     try:
         while coroutine.send(None) is None:

@@ -157,7 +157,7 @@ class ArchiveRun(ClusterRun):
                         return int(value["first_seq"])
                     if response.status < 500 and response.status != 429:
                         raise AssertionError(f"an append got the status {response.status}: {value}")
-            except (aiohttp.ClientError, TimeoutError, OSError, ValueError):
+            except aiohttp.ClientError, TimeoutError, OSError, ValueError:
                 self.archive_report.timed_out += 1
             await asyncio.sleep(0.02)
         raise AssertionError(f"an append was not acknowledged within {DEADLINE_S:g} s")
@@ -255,7 +255,7 @@ class ArchiveRun(ClusterRun):
                     if response.status == 200
                     else {}
                 )
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError):
+        except aiohttp.ClientError, TimeoutError, OSError, ValueError:
             return {}
 
     # --- the end ------------------------------------------------------------------------------
@@ -282,7 +282,7 @@ class ArchiveRun(ClusterRun):
             ) as response:
                 value: dict[str, Any] = await response.json()
                 return value if response.status == 200 else {}
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError):
+        except aiohttp.ClientError, TimeoutError, OSError, ValueError:
             return {}
 
     async def _compare(self) -> None:

@@ -128,7 +128,7 @@ class BehindRun(ClusterRun):
                         if response.status == 201:
                             self._written += BATCH
                             break
-                except (aiohttp.ClientError, TimeoutError, OSError):
+                except aiohttp.ClientError, TimeoutError, OSError:
                     pass
                 await asyncio.sleep(0.05)
 

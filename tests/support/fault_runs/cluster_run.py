@@ -148,10 +148,10 @@ class ClusterRun:
                 ) as response:
                     value = await response.json()
                     status = response.status
-            except (aiohttp.ClientConnectorError, ConnectionRefusedError):
+            except aiohttp.ClientConnectorError, ConnectionRefusedError:
                 await asyncio.sleep(0.02)
                 continue  # nothing was sent
-            except (aiohttp.ClientError, TimeoutError, OSError, ValueError):
+            except aiohttp.ClientError, TimeoutError, OSError, ValueError:
                 self._note(number, called, None, Append(name, context), Mark.UNKNOWN)
                 self.report.unknown += 1
                 continue
@@ -176,7 +176,7 @@ class ClusterRun:
             async with self._session.get(machine.url + path) as response:
                 value = await response.json()
                 status = response.status
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError):
+        except aiohttp.ClientError, TimeoutError, OSError, ValueError:
             await asyncio.sleep(0.02)
             return
         if status == 404:

@@ -244,7 +244,7 @@ class CrashRun:
                     if response.status in (200, 201):
                         return result
                     assert response.status == 503, result
-            except (aiohttp.ClientError, TimeoutError):
+            except aiohttp.ClientError, TimeoutError:
                 pass  # the node was killed during this request
             self.tally.retries += 1
             await asyncio.sleep(0.005)

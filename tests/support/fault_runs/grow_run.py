@@ -156,7 +156,7 @@ class GrowRun(ClusterRun):
                 async with self._session.get(machine.url + "/health/ready") as response:
                     if response.status == 200:
                         return
-            except (aiohttp.ClientError, TimeoutError, OSError):
+            except aiohttp.ClientError, TimeoutError, OSError:
                 pass
             await asyncio.sleep(0.1)
         raise AssertionError(f"{machine.name} is not ready")

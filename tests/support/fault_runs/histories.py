@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 
 
 class Mark(Enum):
@@ -30,12 +30,9 @@ class Mark(Enum):
 Unknown = Literal[Mark.UNKNOWN]
 Refused = Literal[Mark.REFUSED]
 
-Input = TypeVar("Input")
-Output = TypeVar("Output")
-
 
 @dataclass(frozen=True, slots=True)
-class Operation(Generic[Input, Output]):
+class Operation[Input, Output]:
     """One call of a client. Times are monotonic nanoseconds of one clock. `returned_at` is None if
     and only if the output is unknown."""
 

@@ -301,10 +301,10 @@ class Probe:
                     # It counts only if the response is still missing afterwards: this thread may
                     # have had to wait for a processor.
                     before, last = last, self._measure()
-                    loop_s, threads_s = map(sub, last, before)
+                    loop_s, threads_s = map(sub, last, before, strict=False)
                     waited_s = waited_s[0] + loop_s, waited_s[1] + threads_s * self._is_blocked()
                     if not select.select([peer], [], [], 0)[0]:
-                        row.stalls_s = tuple(map(max, row.stalls_s, waited_s))
+                        row.stalls_s = tuple(map(max, row.stalls_s, waited_s, strict=False))
                 response = b""
                 while not response.endswith(b"}") and (piece := peer.recv(4096)):
                     response += piece

@@ -9,17 +9,15 @@ is exponential, so the search has a limit and can end as `UNDECIDED`. For append
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from support.fault_runs.histories import (
     Append,
-    Input,
     LogInput,
     LogOperation,
     LogOutput,
     Mark,
     Operation,
-    Output,
     Read,
     Seen,
     Tail,
@@ -30,10 +28,8 @@ from support.fault_runs.histories import (
 STEPS_MAX = 2_000_000
 EXPLAINED_OPERATIONS_MAX = 12
 
-State = TypeVar("State", bound=Hashable)
 
-
-class Model(Protocol[State, Input, Output]):
+class Model[State: Hashable, Input, Output](Protocol):
     """The behaviour of one object when its operations run one after another. States are hashable
     and never None."""
 
@@ -58,7 +54,7 @@ class Outcome(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict(Generic[Input, Output]):
+class Verdict[Input, Output]:
     """Result of `check_linearizable`, after `steps` steps of the model.
 
     If the outcome is `NOT_OK`, `prefix` has the operations up to the first result that no order
@@ -76,7 +72,7 @@ class Verdict(Generic[Input, Output]):
         return self.outcome is Outcome.OK
 
 
-def check_linearizable(
+def check_linearizable[State: Hashable, Input, Output](
     operations: Sequence[Operation[Input, Output]],
     model: Model[State, Input, Output],
     steps_max: int = STEPS_MAX,
@@ -105,7 +101,7 @@ def check_linearizable(
     return Verdict(Outcome.OK, steps)
 
 
-class _Search(Generic[State, Input, Output]):
+class _Search[State: Hashable, Input, Output]:
     """A depth-first search for an order, without recursion.
 
     A doubly linked list has all calls and returns in the order of their times. The search removes
@@ -155,7 +151,7 @@ class _Search(Generic[State, Input, Output]):
         for end, node in zip((2 * n, 2 * n + 1), last, strict=True):
             self.after[node], self.before[end] = end, node
 
-    def run(self) -> "_Search[State, Input, Output]":
+    def run(self) -> _Search[State, Input, Output]:
         """Search until an order is found, none is left, or the limit is reached, and set
         `outcome`."""
         n, after, rank, returned, step = (
@@ -220,7 +216,7 @@ class _Search(Generic[State, Input, Output]):
             self.after[self.before[node]] = self.before[self.after[node]] = node
 
 
-def _smallest_prefix(
+def _smallest_prefix[State: Hashable, Input, Output](
     operations: Sequence[Operation[Input, Output]],
     whole: _Search[State, Input, Output],
     model: Model[State, Input, Output],
@@ -258,7 +254,7 @@ def _smallest_prefix(
     return prefix, search
 
 
-def _explain(search: _Search[State, Input, Output]) -> str:
+def _explain[State: Hashable, Input, Output](search: _Search[State, Input, Output]) -> str:
     """Describe the result that no order explains, the longest order, and the operations that could
     have been next."""
     stuck = search.operations[search.returns[search.furthest][1]]
@@ -349,9 +345,9 @@ class LogState:
 
     last_seq: int = 0
     message_id: str = ""
-    before: "LogState | None" = None
+    before: LogState | None = None
 
-    def newest_first(self) -> Iterator["LogState"]:
+    def newest_first(self) -> Iterator[LogState]:
         state = self
         while state.before is not None:
             yield state

@@ -192,7 +192,7 @@ class Fleet:
                     tasks.create_task(self._run_random_writes(node, writes))
                 if not node.fatal and self.rng.random() < 0.3:
                     await node.node.stop()  # the power may fail during the stop
-        except (ApiError, StorageError, apsw.Error):
+        except ApiError, StorageError, apsw.Error:
             if self.disk.has_power:
                 raise
         finally:
@@ -249,7 +249,7 @@ class Fleet:
         """Run `work`. Errors of the API and of storage are expected only if the disk has failed."""
         try:
             await work()
-        except (ApiError, StorageError, apsw.Error):
+        except ApiError, StorageError, apsw.Error:
             if self.disk.has_power and not node.fatal:
                 raise
 

@@ -147,7 +147,7 @@ class Model:
                         else f"data: {json.dumps(step)}\n\n".encode()
                     )
                     await stream.write(data)
-        except (asyncio.CancelledError, ConnectionError):
+        except asyncio.CancelledError, ConnectionError:
             self.cancelled.set()
             raise
         return stream

@@ -27,7 +27,7 @@ class ApiServer:
     def _authority(self) -> str:
         return str(self.folder / "apiserver.crt")
 
-    def kubectl(self, *words: str, given: str = "") -> "subprocess.CompletedProcess[str]":
+    def kubectl(self, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
         """Run kubectl as an administrator, with `given` as its input."""
         access = [f"--server={self.url}", "--token=admin", "--kubeconfig=/dev/null"]
         access += [f"--certificate-authority={self._authority}", f"--cache-dir={self.folder}"]

@@ -24,7 +24,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
-    ) -> "asyncio.Future[Any]":
+    ) -> asyncio.Future[Any]:
         """Run `func` in the loop's next turn. Virtual time would race on while a thread works."""
         future = self.create_future()
 

@@ -60,13 +60,13 @@ class Dashboard:
     variables: Mapping[str, str]
 
     @classmethod
-    def of_job(cls, source: Prometheus, job: str, namespace: str = "") -> "Dashboard":
+    def of_job(cls, source: Prometheus, job: str, namespace: str = "") -> Dashboard:
         """The dashboard of the documentation, with this cluster chosen."""
         board = json.loads((DOCS / "prometheus/dashboard.json").read_text("utf-8"))
         return cls(board, source, {"job": job, "namespace": namespace, "context_cluster": ""})
 
     @classmethod
-    def as_opened(cls, source: Prometheus, board: Mapping[str, Any], job: str) -> "Dashboard":
+    def as_opened(cls, source: Prometheus, board: Mapping[str, Any], job: str) -> Dashboard:
         """With this job chosen. Each later variable has the first value that its query offers."""
         chosen = {"job": job}
         shown = cls(board, source, chosen)

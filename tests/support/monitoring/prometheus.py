@@ -130,7 +130,7 @@ def prometheus(
         process.wait(30)
 
 
-def is_ready(server: Prometheus, process: "subprocess.Popen[bytes]") -> bool:
+def is_ready(server: Prometheus, process: subprocess.Popen[bytes]) -> bool:
     assert process.poll() is None, "Prometheus ended; see its log"
     try:
         with urllib.request.urlopen(f"{server.url}/-/ready", timeout=5) as response:

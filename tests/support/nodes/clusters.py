@@ -74,7 +74,7 @@ class TestCluster:
         self.nodes: list[NodeLife] = []
         self.ports: list[int] = []
 
-    async def start(self, count: int) -> "TestCluster":
+    async def start(self, count: int) -> TestCluster:
         """Start `count` nodes, each with a voter of every shard."""
         for _ in range(count):
             await self.add()

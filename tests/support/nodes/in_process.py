@@ -96,7 +96,7 @@ class Clock:
         return self.now_ms
 
 
-_running: list["NodeLife"] = []
+_running: list[NodeLife] = []
 """The running nodes of the current test."""
 
 
@@ -111,7 +111,7 @@ class NodeLife:
     fatal: list[BaseException] = field(default_factory=list)
     node: Node = field(init=False)
 
-    async def start(self) -> "NodeLife":
+    async def start(self) -> NodeLife:
         """Start a new node on the data directory. Raises the errors of `Node.start`."""
         self.node = Node(
             self.options,
@@ -159,7 +159,7 @@ class NodeLife:
     def _forget(self) -> None:
         _running[:] = [each for each in _running if each is not self]
 
-    async def restart(self, *, hard: bool = False, **changes: Any) -> "NodeLife":
+    async def restart(self, *, hard: bool = False, **changes: Any) -> NodeLife:
         """Stop the node (with `hard` kill it) and start it again, with changed options if any are
         given."""
         await (self.kill() if hard else self.stop())

@@ -50,7 +50,7 @@ def run_command(
     timeout_s: float = 120.0,
     fresh: bool = False,
     **environment: str,
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     """Run `contextstore ARGUMENTS` to its end. `fresh`: in a new interpreter, for variables that
     libraries read when they are imported."""
     if fresh:
@@ -81,7 +81,7 @@ class RunningNode:
     """A node's process. `said` has its lines on standard output so far, `errors` those on standard
     error."""
 
-    process: "subprocess.Popen[str] | ForkedCommand"
+    process: subprocess.Popen[str] | ForkedCommand
     said: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     readers: list[threading.Thread] = field(default_factory=list)
@@ -100,7 +100,7 @@ class RunningNode:
     def is_ready(self) -> bool:
         return any(re.search(r'"event":"ready"|info +ready ', line) for line in [*self.errors])
 
-    def wait_ready(self) -> "RunningNode":
+    def wait_ready(self) -> RunningNode:
         wait_until(
             lambda: self.is_ready or self.process.poll() is not None,
             "the node to be ready or to end",
@@ -182,7 +182,7 @@ def running_process(
 
 @contextmanager
 def _followed(
-    process: "subprocess.Popen[str] | ForkedCommand", streams: Sequence[IO[str]], ready: bool
+    process: subprocess.Popen[str] | ForkedCommand, streams: Sequence[IO[str]], ready: bool
 ) -> Iterator[RunningNode]:
     """The node of a process, whose output and errors are read from `streams`."""
     node = RunningNode(process)
@@ -247,7 +247,7 @@ class PlainNode:
         assert self._process is not None
         return self._process
 
-    def begin(self, *more: str) -> "PlainNode":
+    def begin(self, *more: str) -> PlainNode:
         """Start the process, without waiting until it is ready."""
         words = (*self.flags, *more)
         words = ("serve", "--host", "127.0.0.1", "--data-dir", str(self.data), *words)
@@ -284,7 +284,7 @@ class PlainNode:
         for path in self.data.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
-    def status(self, *options: str) -> "subprocess.CompletedProcess[bytes]":
+    def status(self, *options: str) -> subprocess.CompletedProcess[bytes]:
         """Run `contextstore cluster status` against this node."""
         return run_command("cluster", "status", "--url", self.url, *options)
 

@@ -48,7 +48,7 @@ class Tab:
         self._error: BaseException | None = None
         self._thread = threading.Thread(target=self._follow, daemon=True)
 
-    def __enter__(self) -> "Tab":
+    def __enter__(self) -> Tab:
         self._thread.start()
         self.wait(lambda: bool(self.events) or self.is_refused, "the first event")
         return self

@@ -152,6 +152,6 @@ def _is_type(text: str) -> bool:
     """Whether a string may be a quoted annotation, and not just the value of a constant."""
     try:
         ast.parse(text, mode="eval")
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return False
     return True

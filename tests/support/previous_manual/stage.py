@@ -15,7 +15,6 @@ RUN, CHECKED, UNACCOUNTED = "run", "checked statically", "unaccounted"
 
 def static_failures(manual: Manual, source: Path, product: Path) -> dict[str, str]:
     """The details of each failure. `source` is that of the manual's own release."""
-    # Not in two threads: `ast.parse` is not thread-safe in Python 3.11.
     old, new = describe(source, manual), describe(product, manual)
     return removals(manual, old, new) | refusals(manual, product)
 

@@ -37,7 +37,7 @@ class State:
         return json.dumps([(i, t, data.hex()) for i, t, data in self.values]).encode()
 
     @staticmethod
-    def decode(index: int, term: int, members: bytes, data: bytes) -> "State":
+    def decode(index: int, term: int, members: bytes, data: bytes) -> State:
         """The state in a snapshot."""
         return State(
             index,

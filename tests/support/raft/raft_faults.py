@@ -139,7 +139,7 @@ class FaultRun:
             changes.append((kind, self.random.choice(status.voters)))
         try:
             leader.group.propose_conf_change(changes)
-        except (ConfChangeRefused, ProposalDropped):
+        except ConfChangeRefused, ProposalDropped:
             self.counts["change refused"] += 1
             return
         if (ChangeKind.ADD_LEARNER, self.cluster.next_id) in changes:

@@ -34,7 +34,7 @@ class State:
     members: bytes
     entries: Applied
 
-    def copy(self) -> "State":
+    def copy(self) -> State:
         return State(self.index, self.term, self.members, dict(self.entries))
 
 
@@ -106,7 +106,7 @@ class Cluster:
         )
         return replica_id
 
-    def leader(self) -> "Replica | None":
+    def leader(self) -> Replica | None:
         """The live leader of the highest term, if any."""
         leading = [r for r in self.replicas.values() if r.group is not None and r.group.is_leader]
         return max(leading, key=lambda r: r.group.term, default=None)  # type: ignore[union-attr]

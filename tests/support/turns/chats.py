@@ -22,9 +22,9 @@ class Chat:
     http: httpx.Client
     """Calls the store, below /v1/contexts/."""
     workers: Executor
-    sent: "list[Future[Json]]" = field(default_factory=list)
+    sent: list[Future[Json]] = field(default_factory=list)
 
-    def send(self, text: str, stream: bool = True, **options: Any) -> "Future[Json]":
+    def send(self, text: str, stream: bool = True, **options: Any) -> Future[Json]:
         """Send a question to a worker of the app. Its text is its id, unless `id` is given.
         `app` names another instance of the app."""
         message = {"id": options.pop("id", text), "role": "user", "content": text}
@@ -35,11 +35,11 @@ class Chat:
         self.sent.append(self.workers.submit(app, request))
         return self.sent[-1]
 
-    def decide(self, call_id: str, approved: bool, **more: Any) -> "Future[Json]":
+    def decide(self, call_id: str, approved: bool, **more: Any) -> Future[Json]:
         """Send a person's decision about a call to a worker of the app."""
         return self.send("", decision={"call_id": call_id, "approved": approved}, **more)
 
-    def send_waiting(self, text: str, **options: Any) -> "Future[Json]":
+    def send_waiting(self, text: str, **options: Any) -> Future[Json]:
         """Send a question while a turn runs, and return when it is stored."""
         sent = self.send(text, **options)
         wait_until(lambda: f"user: {text}" in self.page(), "the question", every_s=0.01)

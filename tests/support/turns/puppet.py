@@ -30,7 +30,7 @@ class Call:
     """A request that an app has sent to the model or to the tool."""
 
     body: Json
-    steps: "Queue[tuple[str, Any]]" = field(default_factory=Queue)
+    steps: Queue[tuple[str, Any]] = field(default_factory=Queue)
     cancelled: threading.Event = field(default_factory=threading.Event)
     """Set when the app closes the connection before the response has ended."""
 

@@ -61,7 +61,7 @@ class ToolPart:
     """The result's word. If no tool has returned it: `cancelled`, `unknown` or `not run`."""
 
     @classmethod
-    def parse(cls, part: Json) -> "ToolPart | None":
+    def parse(cls, part: Json) -> ToolPart | None:
         if part["type"] == "tool_call":
             return cls(part["tool_call_id"], call=part["name"])
         if part["type"] == "tool_use":
@@ -90,7 +90,7 @@ class Message:
     stored: Json = field(compare=False)
 
     @classmethod
-    def parse(cls, stored: Json) -> "Message":
+    def parse(cls, stored: Json) -> Message:
         seq, marks = stored["seq"], stored.get("metadata", {})
         return cls(
             seq,
@@ -258,7 +258,7 @@ class Reference:
         self._cleared = 0
         """The last seq of a clear. On other branches, not every cleared message says `hidden`."""
 
-    def fork(self, copy: Snapshot) -> "Reference":
+    def fork(self, copy: Snapshot) -> Reference:
         forked = Reference(self._has_faults)
         forked.now, forked.origins, forked.copied = copy, self.origins, len(copy.messages)
         forked._erased, forked._cleared = set(self._erased), min(self._cleared, forked.copied)

@@ -34,7 +34,7 @@ class Worker:
     """Serves one request of the user, one step at a time. It is frozen between two steps."""
 
     def __init__(
-        self, chat: "RandomChat", question: str, request: Json, regeneration: str = ""
+        self, chat: RandomChat, question: str, request: Json, regeneration: str = ""
     ) -> None:
         self.writer: Writer | None = None
         self.running: list[Call] = []

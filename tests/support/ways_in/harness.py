@@ -50,7 +50,7 @@ class NotInstalled(Exception):
 
 
 @contextmanager
-def running_harness(folder: Path, size: Size, python: Path | None = None) -> Iterator["Harness"]:
+def running_harness(folder: Path, size: Size, python: Path | None = None) -> Iterator[Harness]:
     """`folder` is for temporary files. `python` runs the recipes with only its own packages, in
     place of the environment that has all frameworks."""
     with running_node(folder / "node", "--shards", "2") as node:

@@ -22,7 +22,7 @@ WHOLE_BYTES_MAX = 1 << 20
 """Request bodies above this size are wrapped in a stream, because aiohttp warns when it is given a
 large body as plain bytes."""
 
-_Life = AsyncGenerator[aiohttp.ClientSession, None]
+_Life = AsyncGenerator[aiohttp.ClientSession]
 _sessions: set[aiohttp.ClientSession] = set()
 """Keeps the garbage collector from warning of a session that its generator is about to close."""
 
@@ -143,7 +143,7 @@ async def _open(
     connect_s, read_s, write_s, pool_s = timeout
     body = step.body
     limits = aiohttp.ClientTimeout(
-        # aiohttp has no timeout for writes. Before Python 3.12, `wait_for` may lose a cancellation.
+        # aiohttp has no timeout for writes.
         total=pool_s + write_s + read_s if body and isinstance(body, bytes) else None,
         connect=pool_s + connect_s,
         sock_connect=connect_s,
@@ -180,5 +180,5 @@ def _translated() -> Iterator[None]:
         yield
     except aiohttp.ClientHttpProxyError as error:  # Its text has the proxy's password.
         raise _NoResponse(f"the proxy answers {error.status} {error.message}") from None
-    except (aiohttp.ClientError, OSError, asyncio.TimeoutError) as error:
+    except (TimeoutError, aiohttp.ClientError, OSError) as error:
         raise _NoResponse(str(error) or type(error).__name__) from error

@@ -157,7 +157,7 @@ Work = AskModel | FindPassages | RunTools | Steps[Any]
 """The next thing to do. For `Steps`, make their requests to the store, and send back the result."""
 
 
-def take_steps(job: Job) -> Generator[Work, Any, None]:
+def take_steps(job: Job) -> Generator[Work, Any]:
     """Answer until the turn has ended or is paused."""
     turn, asked = job.turn, 0
     turn.may_start_early = job.run_tool is not None and not callable(job.needs_approval)
@@ -214,7 +214,7 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     return True
 
 
-def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any, None]:
+def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any]:
     """`read` is the window that the model gets next, if it is to be asked again."""
     turn = job.turn
     # Calls that have started run even during a shutdown, or their outcome would be unknown.
@@ -228,7 +228,7 @@ def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any, Non
         if not (yield turn.start(calls)):
             return
     returned = yield RunTools(calls)
-    results = [*map(_message, calls, returned)]
+    results = [*map(_message, calls, returned, strict=False)]
     try:
         while results:
             result = results.pop(0)

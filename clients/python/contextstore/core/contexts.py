@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from functools import lru_cache, partial
 from hashlib import blake2b
 from types import EllipsisType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from contextstore.core.errors import (
@@ -44,7 +44,6 @@ Instructions = str | Sequence[Mapping[str, Any]]
 Tools = Sequence[Any] | Mapping[str, Any]
 """Definitions of tools, as dictionaries or objects of any SDK."""
 
-T = TypeVar("T")
 
 MessageName = int | str
 """The seq or the id of a message."""
@@ -184,7 +183,7 @@ class ContextCalls:
         """The query parameters of all requests."""
         return {} if self.checked is None else self.checked.query
 
-    def for_user(self, user: str | int) -> "ContextCalls":
+    def for_user(self, user: str | int) -> ContextCalls:
         """Return these calls for a user whom the next request is to check."""
         if self.checked is not None and str(self.checked.user) != str(user):
             raise no_such_chat()
@@ -446,7 +445,7 @@ class ContextCalls:
         self.checked = Checked(user, info.incarnation, info.role)
 
     @staticmethod
-    def _found(steps: Steps[T]) -> Steps[T | None]:
+    def _found[T](steps: Steps[T]) -> Steps[T | None]:
         with suppress(NotFound, Deleted):
             return (yield from steps)
         return None

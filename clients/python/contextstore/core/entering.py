@@ -2,12 +2,10 @@
 
 from collections.abc import Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T", bound=AbstractAsyncContextManager[Any])
+from typing import Any
 
 
-class Entering(Coroutine[Any, Any, T], Generic[T]):
+class Entering[T: AbstractAsyncContextManager[Any]](Coroutine[Any, Any, T]):
     """A coroutine whose result is a context manager. `async with` awaits and enters it."""
 
     def __init__(self, call: Coroutine[Any, Any, T]) -> None:

@@ -197,7 +197,7 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         problem = json.loads(body)
         code, message = str(problem["error"]), str(problem["message"])
         details = dict(problem["details"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         code, details = "", {}
         message = (
             f"HTTP status {status} is not from a Context Store node. Check the URL and proxies."

@@ -15,7 +15,7 @@ import random
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from contextstore.core.errors import ContextStoreError, ServerError, Unavailable, parse_error
@@ -34,8 +34,6 @@ PROBES_FAILED_MAX = 2
 """The client tests each node's address to see whether it can connect directly. If this many tests
 fail and none has succeeded, it skips the rest, because it is probably outside the cluster's
 network."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -84,7 +82,7 @@ class Spawn:
     The client then starts a thread or an asyncio task.
     """
 
-    steps: "Steps[None]"
+    steps: Steps[None]
 
 
 @dataclass(frozen=True)
@@ -118,7 +116,7 @@ class Lost:
     reason: str
 
 
-Steps: TypeAlias = Generator[Send | Probe | Spawn | Pause, Response | Lost | None, T]
+type Steps[T] = Generator[Send | Probe | Spawn | Pause, Response | Lost | None, T]
 
 
 @dataclass

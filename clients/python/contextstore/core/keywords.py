@@ -1,19 +1,16 @@
 """Adds "Did you mean …?" to the error for an unknown keyword argument.
 
-Python itself does so only from 3.13 on, and only for small misspellings.
+Python itself does so only for small misspellings.
 """
 
 import inspect
 from collections.abc import Callable, Mapping
 from difflib import get_close_matches
 from functools import wraps
-from typing import Any, TypeVar, cast
-
-Function = TypeVar("Function", bound=Callable[..., Any])
-Class = TypeVar("Class", bound=type)
+from typing import Any, cast
 
 
-def checked_methods(cls: Class) -> Class:
+def checked_methods[Class: type](cls: Class) -> Class:
     """Decorate a class so that its constructor and public methods reject an unknown keyword
     argument with a "Did you mean …?" hint."""
     for name, method in list(vars(cls).items()):
@@ -22,11 +19,12 @@ def checked_methods(cls: Class) -> Class:
     return cls
 
 
-def checked_keywords(function: Function) -> Function:
+def checked_keywords[Function: Callable[..., Any]](function: Function) -> Function:
     """Decorate a function so that an unknown keyword argument raises a `TypeError` that suggests
     the most similar valid name."""
-    spec = inspect.getfullargspec(function)
-    names = [name for name in spec.args + spec.kwonlyargs if name != "self"]
+    # Not `inspect.signature`, which evaluates annotations that name classes defined later.
+    spec = inspect.getargs(function.__code__)
+    names = [name for name in spec.args if name != "self"]
     if spec.varkw or not names:
         return function
 

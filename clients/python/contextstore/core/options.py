@@ -3,7 +3,6 @@
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from contextstore.core.exchange import Exchange, Nodes, Send
 from contextstore.core.windows import WindowCache
@@ -15,7 +14,7 @@ STREAM_TIMEOUT_S = 40.0
 a heartbeat every 15 s."""
 VERSION = "0.5.0"
 
-Timeout: TypeAlias = tuple[float, float, float, float]
+type Timeout = tuple[float, float, float, float]
 """The (connect, read, write, connection pool) timeouts in seconds. It is a plain tuple so that it
 works with both supported HTTP libraries, httpx and httpx2."""
 

@@ -6,7 +6,7 @@ TypeScript's `refused-results.ts` does the same.
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from contextstore.core.errors import InvalidRequest, StorageLimitExceeded, TooLarge
 from contextstore.core.exchange import Steps, logger
@@ -17,7 +17,6 @@ EXCERPT_CHARS, LEAST_CHARS = 32 << 10, 256
 DEPTH_MAX = 50
 """A node takes 64 levels, and a request has some of its own around a result."""
 
-T = TypeVar("T")
 
 _NO_JSON = TypeError, ValueError, RecursionError
 _REFUSALS = InvalidRequest, StorageLimitExceeded, TooLarge, *_NO_JSON
@@ -60,7 +59,7 @@ class _Result(NamedTuple):
         self.holder[self.name] = shaped
 
 
-def send_results(send: Callable[[JsonObject], Steps[T]], body: JsonObject) -> Steps[T]:
+def send_results[T](send: Callable[[JsonObject], Steps[T]], body: JsonObject) -> Steps[T]:
     """Send a request. Raises its first refusal if simpler results do not help."""
     try:
         return (yield from send(body))

@@ -4,19 +4,10 @@ import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from contextstore.core.endings import TurnState
 from contextstore.core.users import Role
-
-A = TypeVar("A")
-
-if TYPE_CHECKING:  # The standard TypeVar takes a default only from Python 3.13 on.
-    import typing_extensions
-
-    Request_co = typing_extensions.TypeVar("Request_co", covariant=True, default=Any)
-else:
-    Request_co = TypeVar("Request_co", covariant=True)
 
 
 @dataclass(frozen=True)
@@ -136,7 +127,7 @@ class ContextInfo:
     It is set when you erase or correct a fact that was learned from this chat, such as "Lives in
     Oslo". This keeps the model from learning the old fact again.
     """
-    turn: "TurnInfo | None" = None
+    turn: TurnInfo | None = None
     """The newest turn, or None if the chat has had none."""
     incarnation: str | None = None
     """Tells this context from others that have had, or will have, the same id."""
@@ -296,17 +287,17 @@ def parse_page(body: Mapping[str, Any]) -> Page:
 
 def parse_time(text: str) -> datetime:
     """Parse a time of the API, which is in UTC."""
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))  # Python 3.10 knows no Z.
+    return datetime.fromisoformat(text)
 
 
-def parse_response(kind: type[A], body: Mapping[str, Any]) -> A:
+def parse_response[A](kind: type[A], body: Mapping[str, Any]) -> A:
     """Build the dataclass `kind` from a response. Fields that this release does not know are
     ignored."""
     names = {field.name for field in dataclasses.fields(kind)}  # type: ignore[arg-type]
     return kind(**{name: value for name, value in body.items() if name in names})
 
 
-class Window(Generic[Request_co]):
+class Window[Request = Any]:
     """The part of a chat that fits the model, ready to send.
 
         client.chat.completions.create(model=model, **window.request)
@@ -336,14 +327,14 @@ class Window(Generic[Request_co]):
         )
 
     @property
-    def request(self) -> Request_co:
+    def request(self) -> Request:
         """The keyword arguments to pass to the model's SDK, as in `create(model=…,
         **window.request)`.
 
         They contain the system prompt, the tools and the messages. The messages are in `messages`,
         or in `input` for `openai-responses` and `contents` for `gemini`.
         """
-        return cast(Request_co, self._arguments)
+        return cast(Request, self._arguments)
 
     @property
     def messages(self) -> list[dict[str, Any]]:

@@ -26,7 +26,7 @@ def _tls_context(authorities: str, *_read_by_httpx2: str) -> ssl.SSLContext:
         return httpx2.create_ssl_context()
     try:
         return ssl.create_default_context(cadata=authorities)
-    except (ssl.SSLError, TypeError):
+    except ssl.SSLError, TypeError:
         raise ValueError(
             "CONTEXTSTORE_CA_CERT must be the text of a PEM file, not its path."
         ) from None

@@ -61,7 +61,7 @@ def async_transport(http: AsyncHttpClient | None) -> AsyncTransport:
     return DefaultTransport(trusted()) if http is None else AsyncHttpxTransport(http)
 
 
-def transport(http: HttpClient | None) -> "HttpxTransport":
+def transport(http: HttpClient | None) -> HttpxTransport:
     """Wrap the app's synchronous HTTP client, or create a default one. Raises `TypeError` for an
     unsupported client, and `ValueError` for an invalid `CONTEXTSTORE_CA_CERT`."""
     from contextstore.core.httpx_transport import Http, HttpxTransport

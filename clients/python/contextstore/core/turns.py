@@ -8,7 +8,7 @@ import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from contextstore.core.chunks import check_has_text
 from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
@@ -50,7 +50,6 @@ SKIPPED_SAVES_S = 10.0
 WAITING_TURN_BYTES = 64 << 10
 """What a turn that waits for the store is taken to hold besides its request."""
 
-T = TypeVar("T")
 
 _POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery", "passages"
 
@@ -400,7 +399,7 @@ class TurnCalls:
             self.lease.check_running()
         return response, window
 
-    def _patiently(self, send: Callable[[], Steps[T]], body: JsonObject) -> Steps[T]:
+    def _patiently[T](self, send: Callable[[], Steps[T]], body: JsonObject) -> Steps[T]:
         """Repeat a request until the store is back, as long as memory allows."""
         try:
             return (yield from send())

@@ -24,7 +24,7 @@ from functools import cache
 from hashlib import blake2b
 from itertools import islice
 from types import EllipsisType
-from typing import Any, TypeAlias
+from typing import Any
 
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import (
@@ -69,15 +69,15 @@ _OF_FORKS = {"forked_from", "forked_at_seq"}
 """The metadata keys that link a copied chat to its original. LangGraph checkpoints inherit their
 chat's metadata, but not these keys."""
 
-Record: TypeAlias = dict[str, Any]
-Packed: TypeAlias = list[Any]
+type Record = dict[str, Any]
+type Packed = list[Any]
 """A LangGraph value serialized for storage, as `[encoding name, compressed data in base64,
 references]`.
 
 Large strings, such as images, are cut out of the data and stored separately. `references` lists the
 `[offset, id]` of each, so that it can be put back.
 """
-Unpack: TypeAlias = Callable[[Packed], Any]
+type Unpack = Callable[[Packed], Any]
 
 
 class ContextStoreSaver(BaseCheckpointSaver):
@@ -294,7 +294,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                     self._append(root, {"id": id, "role": "assistant", "parts": [part]})
                     known.value_ids.add(id)
 
-    def _known(self, thread_id: str) -> "_Thread":
+    def _known(self, thread_id: str) -> _Thread:
         if len(self._threads) > THREADS_MAX:
             self._threads.clear()
         return self._threads.setdefault(str(thread_id), _Thread())
@@ -353,7 +353,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
         # Read it again each time, because the app may set it after the first checkpoint.
         try:
             metadata = self._store.context(str(thread_id)).info().metadata
-        except (InvalidRequest, NotFound):  # No context has the id of this thread.
+        except InvalidRequest, NotFound:  # No context has the id of this thread.
             return
         fields = {
             name: value
@@ -380,7 +380,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
 
     def _lineage(
         self, thread_id: str, namespace: str, wanted: str | None, first_page: int
-    ) -> Iterator["_Saved"]:
+    ) -> Iterator[_Saved]:
         """Yield the checkpoint with the id `wanted`, then its parent, its grandparent and so on. If
         `wanted` is None, start at the latest. `first_page` is the size of the first page to
         fetch."""
@@ -392,7 +392,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 if not wanted:
                     return
 
-    def _checkpoints(self, thread_id: str, namespace: str, first_page: int) -> Iterator["_Saved"]:
+    def _checkpoints(self, thread_id: str, namespace: str, first_page: int) -> Iterator[_Saved]:
         """Yield a LangGraph thread's checkpoints with their pending writes, newest first.
         `first_page` is how many stored messages to fetch in the first request."""
         by_id: defaultdict[str, _Saved] = defaultdict(_Saved)
@@ -413,7 +413,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 yield waiting.popleft()
 
     def _tuple(
-        self, thread_id: str, namespace: str, saved: "_Saved", unpack: Unpack
+        self, thread_id: str, namespace: str, saved: _Saved, unpack: Unpack
     ) -> CheckpointTuple:
         record, writes = saved.record, saved.pending_writes()
         return CheckpointTuple(

@@ -97,7 +97,7 @@ class ContextStoreMemory(BaseMemory):
         )
 
     @classmethod
-    def from_defaults(cls, **kwargs: Any) -> "ContextStoreMemory":
+    def from_defaults(cls, **kwargs: Any) -> ContextStoreMemory:
         return cls(**kwargs)
 
     def get(self, input: str | None = None, **kwargs: Any) -> list[ChatMessage]:

@@ -2,13 +2,12 @@
 the argument may be a function that computes each chat's metadata."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-Metadata: TypeAlias = Mapping[str, Any] | Callable[[T], Mapping[str, Any]] | None
+type Metadata[T] = Mapping[str, Any] | Callable[[T], Mapping[str, Any]] | None
 """Fixed metadata for all conversations, or a function that returns a conversation's metadata."""
 
 
-def metadata_for(metadata: Metadata[T], conversation: T) -> dict[str, Any]:
+def metadata_for[T](metadata: Metadata[T], conversation: T) -> dict[str, Any]:
     """Return a conversation's metadata, calling `metadata` if it is a function."""
     return dict(metadata(conversation) if callable(metadata) else metadata or {})

@@ -9,7 +9,7 @@ settings are sent with each request instead of being saved on the context.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.contexts import current_answer
@@ -17,8 +17,6 @@ from contextstore.core.errors import NotFound
 from contextstore.core.messages import JsonObject
 from contextstore.core.responses import Window
 from contextstore.store import Context, Store
-
-ContextT = TypeVar("ContextT", Context, AsyncContext)
 
 
 def check_outside_answer(chat: Context | AsyncContext) -> None:
@@ -31,7 +29,7 @@ def check_outside_answer(chat: Context | AsyncContext) -> None:
         )
 
 
-class _Calls(Generic[ContextT]):
+class _Calls[ContextT: (Context, AsyncContext)]:
     """Base class that provides an agent framework with a client for one chat.
 
     A client sends its model, system prompt and tools along with its requests. This class keeps

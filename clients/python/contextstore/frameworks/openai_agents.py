@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from types import EllipsisType
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from agents import (
@@ -70,7 +70,7 @@ DENIED, FROM_USER = {"denied": True}, {"written_by": "user"}
 message that contains the user's words, as when one agent hands a transcript to another.
 """
 
-Run: TypeAlias = RunContextWrapper[Any] | None
+type Run = RunContextWrapper[Any] | None
 """The type of the `wrapper` argument, in which the Agents SDK passes the current run's state to a
 session.
 

@@ -384,11 +384,10 @@ class _Writer:
         last = self.messages[-1] if self.messages and not self._rules.is_history else None
         content: list[Part] = []
         if last and last["role"] == speaker:
-            content = last["content"]
-            if not (has_content and self._rules.results_alone and "toolResult" in content[0]):
-                return content
+            earlier: list[Part] = last["content"]
+            if not (has_content and self._rules.results_alone and "toolResult" in earlier[0]):
+                return earlier
             self.messages.append({"role": ASSISTANT, "content": [{"text": RECEIVED_TEXT}]})
-            content = []
         if has_content:
             self.messages.append({"role": speaker, "content": content})
         return content

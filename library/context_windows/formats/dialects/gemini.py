@@ -353,7 +353,7 @@ def _add_responses(
             responses.pieces.append(result)
             responses.parts.append(response)
             files_after += media
-    if any(map(is_not, responses.pieces, turn.results)):
+    if any(map(is_not, responses.pieces, turn.results, strict=False)):
         for result in responses.pieces:
             omitted.add_message(result.message, "moved", "sent in the order of the calls")
     if responses.parts:

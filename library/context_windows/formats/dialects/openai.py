@@ -773,7 +773,7 @@ def _result_messages(turn: Turn, rules: Rules, omitted: Omissions) -> list[dict[
 def _ordered_results(turn: Turn, rules: Rules, omitted: Omissions) -> list[Piece]:
     """Return a turn's tool results in the order in which they are sent."""
     results = [result for call in turn.calls for result in call.results]
-    if not any(map(is_not, results, turn.results)):
+    if not any(map(is_not, results, turn.results, strict=False)):
         return results
     # OpenAI pairs results with calls by id, so the client's order can stay.
     if rules.openai_features and all(result.original is not None for result in results):

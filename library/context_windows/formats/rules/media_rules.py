@@ -66,7 +66,7 @@ class Load(NamedTuple):
     side_px: int = 0
     """The longer side of an image, in pixels. Meaningful only for a single file, not for a sum."""
 
-    def plus(self, other: "Load", times: int = 1) -> "Load":
+    def plus(self, other: Load, times: int = 1) -> Load:
         return Load(*(first + times * second for first, second in zip(self, other, strict=True)))
 
 

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, replace
 from functools import lru_cache
 from hashlib import blake2b
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from context_windows.messages.parts import Piece, Signature, envelope_of, is_hosted
 from context_windows.messages.rewrites import Rewrite, is_overtaken
@@ -97,7 +97,7 @@ def _find_rules(format: str, model: ModelProfile) -> Rules:
     if needs_signature is None or format not in ("openai", "gemini"):
         needs_signature = api.calls_need_signature  # Other SDKs add a placeholder themselves.
     is_bound = model_rules.thinking_bound_to_prefix and api.thinking_bound_to_prefix
-    combined = {
+    combined: dict[str, Any] = {
         "system_messages": model_rules.system_messages or api.system_messages,
         "call_ids": model_rules.call_ids or api.call_ids,
         "opens_with_user": model_rules.opens_with_user or api.opens_with_user,

@@ -93,7 +93,7 @@ class Taken(NamedTuple):
 
     load: Load
     """The total number of images, documents, pages and bytes in the files so far."""
-    citations: "Citations"
+    citations: Citations
     expires_s: float
     """The earliest expiry among the signed URLs so far, in Unix seconds; infinity if there is
     none."""
@@ -406,7 +406,7 @@ def _is_object(arguments: Any) -> bool:
         return isinstance(arguments, dict)
     try:
         _fields(arguments)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return True
 

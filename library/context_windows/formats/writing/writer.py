@@ -110,7 +110,7 @@ class Step(msgspec.Struct, frozen=True):
     """The result of one `Writer.write`, in two sections: `finalized` is output that later requests
     can reuse, and `rest` is the end of the request, which must be written again next time."""
 
-    writer: "Writer"
+    writer: Writer
     """The writer to use for the next `write`. It continues after the first `finalized_messages`
     messages, whose output is reused."""
     finalized_messages: int
@@ -134,7 +134,7 @@ class _Run(msgspec.Struct):
     """The converted output for a batch of consecutive messages, before cache breakpoints are added
     or removed."""
 
-    writer: "Writer"
+    writer: Writer
     """The writer that continues after this batch of messages."""
     grouped: GroupedTurns
     body: dict[str, Any]
@@ -217,7 +217,7 @@ class Writer(msgspec.Struct, frozen=True):
         except CrossesBoundary:
             return None
 
-    def with_rewrites(self, old: tuple[Rewrite, ...], new: tuple[Rewrite, ...]) -> "Writer | None":
+    def with_rewrites(self, old: tuple[Rewrite, ...], new: tuple[Rewrite, ...]) -> Writer | None:
         """Return a writer that goes on as if `begin` had got the changes `new` in place of `old`.
         They must differ only after the messages that this writer has seen.
 

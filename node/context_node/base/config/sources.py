@@ -234,7 +234,7 @@ def parsed_float(raw: object) -> float:
     """Parse a finite number. Raises `ValueError`."""
     try:
         value = math.nan if isinstance(raw, bool) else float(cast(Any, raw))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         value = math.nan
     if not math.isfinite(value):
         raise ValueError("is not a number")

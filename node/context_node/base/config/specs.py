@@ -10,9 +10,7 @@ import types
 import typing
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 ENV_PREFIX = "CONTEXTSTORE_"
 
@@ -72,7 +70,7 @@ def setting(default: object, **row: Any) -> Any:
     return dataclasses.field(default=default, metadata=row, repr=not row.get("secret"))
 
 
-def nested(table: type[T], prefix: str = "") -> T:
+def nested[T](table: type[T], prefix: str = "") -> T:
     """Declare a dataclass field that holds a group of settings, defined by the dataclass `table`.
     `prefix` is added to their public names: with "archive_", the field `schema` becomes the setting
     `archive_schema`."""
@@ -98,7 +96,7 @@ def specs(table: Any, prefix: str = "") -> Iterator[Spec]:
             )
 
 
-def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
+def filled[T](table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
     """Create an instance of the settings dataclass `table`, including its nested dataclasses, from
     a flat mapping of setting names to values. Missing settings keep their defaults."""
     given = {}
@@ -110,7 +108,7 @@ def filled(table: type[T], values: Mapping[str, object], prefix: str = "") -> T:
     return table(**given)
 
 
-def with_field(table: T, path: str, value: object) -> T:
+def with_field[T](table: T, path: str, value: object) -> T:
     """Return a copy of the settings with one field changed. `path` is dotted, such as
     `cluster.raft_tick_s`."""
     name, _, rest = path.partition(".")

@@ -20,7 +20,7 @@ class TracingError(Exception):
     """Traces are configured, but cannot be sent. The message says what to do."""
 
 
-def create_tracer(node_name: str, version: str) -> "Tracer | None":
+def create_tracer(node_name: str, version: str) -> Tracer | None:
     """Create an OpenTelemetry tracer, or return None if the `OTEL_*` environment variables do not
     enable tracing.
 

@@ -43,7 +43,7 @@ def _roles(
 def _encoding(_context: click.Context, _option: click.Parameter, given: str | None) -> str | None:
     try:
         "a".encode("utf-8" if given is None else given)
-    except (LookupError, UnicodeError):
+    except LookupError, UnicodeError:
         raise click.BadParameter("use a name such as cp1252, mac-roman or shift-jis.") from None
     return given
 

@@ -119,7 +119,7 @@ async def find_context(client: AsyncStore, context_id: str) -> dict[str, Any] | 
 
 async def list_contexts(
     client: AsyncStore, prefix: str = "", status: str = "active"
-) -> AsyncGenerator[dict[str, Any], None]:
+) -> AsyncGenerator[dict[str, Any]]:
     """Yield the JSON description of each context whose id starts with `prefix`, in order of id.
     Unlike `AsyncStore.list`, this keeps every field that the API returns."""
     query = {"limit": LIST_LIMIT, "order": "id", "status": status, "prefix": prefix}

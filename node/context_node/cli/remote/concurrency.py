@@ -3,13 +3,10 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
+from typing import Any
 
 
-async def for_each(
+async def for_each[Item](
     items: AsyncIterable[Item], work: Callable[[Item], Coroutine[Any, Any, None]], concurrency: int
 ) -> None:
     """Run `work` on every item, at most `concurrency` at a time. The first error cancels the
@@ -25,7 +22,7 @@ async def for_each(
         raise errors.exceptions[0] from None
 
 
-async def in_order(
+async def in_order[Item, Result](
     items: AsyncIterable[Item],
     work: Callable[[Item], Coroutine[Any, Any, Result]],
     finish: Callable[[Item, Awaitable[Result]], Awaitable[None]],

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import click
 from yarl import URL
@@ -20,8 +20,6 @@ from yarl import URL
 from context_node.base.security.cluster_secrets import ClusterSecrets, SecretError
 from context_node.server.exits import CannotStart, stopped_by
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 DEFAULT_PORT = "4000"
@@ -105,7 +103,7 @@ def metadata_query(metadata: dict[str, str]) -> dict[str, str]:
     return {f"metadata.{name}": value for name, value in metadata.items()}
 
 
-def interruptible(
+def interruptible[**P, T](
     message: str = "Stopped.",
 ) -> Callable[[Callable[P, Coroutine[Any, Any, T]]], Callable[P, T]]:
     """A decorator that runs a coroutine function in an event loop of its own. Ctrl-C prints

@@ -117,7 +117,7 @@ class MemberConnections:
         async def ask(peer: str) -> bytes | None:
             try:
                 return await transport.request_address(*address(peer), request, ASK_ONCE_S)
-            except (PeerUnavailable, PeerLost, PeerRefused, OSError, ValueError):
+            except PeerUnavailable, PeerLost, PeerRefused, OSError, ValueError:
                 return None
 
         try:

@@ -8,7 +8,7 @@ because it may already have taken effect (rule P13 in `docs/internals/architectu
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 import msgspec
 
@@ -31,9 +31,6 @@ from context_node.cluster.transport.frames import (
 )
 from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.state.api.errors import ApiError, Overloaded, Unavailable, drop_tracebacks
-
-Arguments = TypeVarTuple("Arguments")
-Result = TypeVar("Result")
 
 LEADER_WAIT_S_MIN = 3.0
 """How many seconds a request waits for its shard to elect a leader. The wait is extended if the
@@ -78,7 +75,7 @@ class Endpoint:
 
     # --- client -------------------------------------------------------------------------------
 
-    async def call(
+    async def call[*Arguments, Result](
         self,
         node: int,
         call: RemoteCall[*Arguments, Result],
@@ -116,7 +113,7 @@ class Endpoint:
                 f"Node {self._members.node_name(node)} has too many requests; try again shortly.",
                 retry_after_s=1,
             ) from None
-        except (PeerRefused, PeerLost):
+        except PeerRefused, PeerLost:
             # A handler may also fail after the write was committed.
             if call.is_write:
                 raise outcome_unknown() from None
@@ -126,7 +123,7 @@ class Endpoint:
             ) from None
         return call.decode_response(response)
 
-    async def call_leader(
+    async def call_leader[*Arguments, Result](
         self, shard: int, call: RemoteCall[*Arguments, Result], *arguments: *Arguments
     ) -> Result:
         """Run a remote procedure call on the leader of `shard`, which may be this node, and return
@@ -177,7 +174,7 @@ class Endpoint:
 
     # --- server -------------------------------------------------------------------------------
 
-    def serve(
+    def serve[*Arguments, Result](
         self,
         call: RemoteCall[*Arguments, Result],
         handler: Callable[[*Arguments], Awaitable[Result]],

@@ -241,7 +241,7 @@ class Membership:
                 host, port, rpc.nodes.encode(), 1.0
             )
             self.members.hear_members(rpc.nodes.decode_response(response))
-        except (PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError):
+        except PeerUnavailable, PeerLost, PeerRefused, ApiError, OSError:
             return
 
     async def fetch_level(self) -> int:

@@ -191,7 +191,7 @@ class ConfChanges:
             raise Unavailable(
                 f"The members of shard {leader.shard} cannot change now: {error}.", retry_after_s=1
             ) from None
-        except (NotLeader, ProposalDropped):
+        except NotLeader, ProposalDropped:
             raise NotShardLeader() from None
         engine.queue(leader)
         until = self._loop.time() + CHANGE_TIMEOUT_S

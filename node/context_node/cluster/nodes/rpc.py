@@ -13,7 +13,7 @@ Calls that read or write contexts are declared in `service/routing.py`.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
+from typing import Any, get_type_hints
 
 import msgspec
 
@@ -179,17 +179,14 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     `ROOM_BYTES_MAX` or more."""
 
 
-Arguments = TypeVarTuple("Arguments")
-Result = TypeVar("Result")
-
 _encode = msgspec.msgpack.Encoder().encode
 _pairs = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
-_errors: "msgspec.msgpack.Decoder[tuple[str, dict[str, Any]]]" = msgspec.msgpack.Decoder(
+_errors: msgspec.msgpack.Decoder[tuple[str, dict[str, Any]]] = msgspec.msgpack.Decoder(
     tuple[str, dict[str, Any]]
 )
 
 
-class RemoteCall(Generic[*Arguments, Result]):
+class RemoteCall[*Arguments, Result]:
     """A call between nodes, with the types of its arguments and result."""
 
     def __init__(self, name: str, types: Mapping[str, Any], *, is_write: bool) -> None:
@@ -259,11 +256,15 @@ _NOT_HERE = "not_here"
 The error's details name the leader, if known."""
 
 
-def _read(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, Result]:
+def _read[*Arguments, Result](
+    signature: Callable[[*Arguments], Result],
+) -> RemoteCall[*Arguments, Result]:
     return RemoteCall(signature.__name__, get_type_hints(signature), is_write=False)
 
 
-def _write(signature: Callable[[*Arguments], Result]) -> RemoteCall[*Arguments, Result]:
+def _write[*Arguments, Result](
+    signature: Callable[[*Arguments], Result],
+) -> RemoteCall[*Arguments, Result]:
     return RemoteCall(signature.__name__, get_type_hints(signature), is_write=True)
 
 

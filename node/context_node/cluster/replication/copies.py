@@ -6,7 +6,7 @@ never change the result, or replicas could diverge.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from context_node.cluster.replication.command_needs import (
     found_for,
@@ -20,8 +20,6 @@ from context_node.state.shard.shard_state import CommandOutcome
 from context_node.storage.databases.rows import read_machine
 from context_node.storage.databases.state_store import StateStore
 from context_windows.window.items import Item
-
-Result = TypeVar("Result")
 
 
 class MachineCopy(NamedTuple):
@@ -52,7 +50,7 @@ def items_in_memory(context: Context | None) -> list[Item] | None:
     return context.window.items_from(0)
 
 
-def work_on_copy(
+def work_on_copy[Result](
     store: StateStore,
     context_id: str,
     items: Sequence[Item] | None,

@@ -47,7 +47,7 @@ class Proposal:
     command: Command
     # The size of the log entry, in bytes.
     size: int
-    result: "asyncio.Future[CommandResult]"
+    result: asyncio.Future[CommandResult]
     # The Raft tick at which this replica stopped being the leader, or None while it leads.
     since: int | None = None
 
@@ -139,7 +139,7 @@ class Reader:
     """A read that waits until its replica is known to be up to date. `since` is the Raft tick at
     which the read arrived."""
 
-    future: "asyncio.Future[None]"
+    future: asyncio.Future[None]
     since: int
 
 
@@ -167,7 +167,7 @@ class PendingReads:
         ReadIndex asks the leader how far a replica must catch up to serve fresh data."""
         return bool(self._unasked)
 
-    def add(self, future: "asyncio.Future[None]", tick: int) -> None:
+    def add(self, future: asyncio.Future[None], tick: int) -> None:
         """Register a read that must wait until the replica is up to date. `future` is resolved when
         the read may proceed. `tick` is the current Raft tick, from which its timeout counts."""
         self._unasked.append(Reader(future, tick))

@@ -31,7 +31,6 @@ from context_node.cluster.replication.command_needs import (
 )
 from context_node.cluster.replication.copies import (
     MachineCopy,
-    Result,
     adopt,
     items_in_memory,
     work_on_copy,
@@ -169,10 +168,10 @@ class Replica:
         *,
         applied: Applied,
         loop: asyncio.AbstractEventLoop,
-        on_work: Callable[["Replica"], None],
-        on_event: Callable[["Replica", Event], None],
+        on_work: Callable[[Replica], None],
+        on_event: Callable[[Replica, Event], None],
         on_storage_error: Callable[[StorageError], None],
-        on_compared: Callable[["Replica", str], None] = lambda _replica, _mark: None,
+        on_compared: Callable[[Replica, str], None] = lambda _replica, _mark: None,
         options: ReplicaOptions = ReplicaOptions(),
         level: Callable[[], int] = lambda: NEWEST,
         known_level: Callable[[], int] = lambda: NEWEST,
@@ -288,7 +287,7 @@ class Replica:
     def _is_long(self, command: WindowCommand) -> bool:
         return has_long_window(self.machine, self.context(command.context_id), command)
 
-    def _propose(self, command: Command) -> "asyncio.Future[CommandResult]":
+    def _propose(self, command: Command) -> asyncio.Future[CommandResult]:
         if self.write_error is not None:
             raise Unavailable(self.write_error, retry_after_s=1)
         if self.is_behind:
@@ -758,7 +757,7 @@ class Replica:
         while (context := self.context(context_id)) is not None and not load.step(context):
             await next_slice()
 
-    async def on_copy(
+    async def on_copy[Result](
         self, context_id: str, job: Callable[[MachineCopy], Result], *, is_long: bool = False
     ) -> Result:
         """Run `job` on a throwaway copy of one context's state, and return its result. Whatever the

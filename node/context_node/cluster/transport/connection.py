@@ -59,11 +59,11 @@ class PeerConnection(asyncio.Protocol):
         handshake: Handshake,
         limits: TransportLimits,
         counters: TransportCounters,
-        registry: "set[PeerConnection]",
+        registry: set[PeerConnection],
         *,
         admit: Callable[[], str],
         on_message: Callable[[PeerIdentity, bytes], None],
-        on_request: Callable[["PeerConnection", int, bytes], None],
+        on_request: Callable[[PeerConnection, int, bytes], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.settled: asyncio.Future[None] = self._loop.create_future()

@@ -280,7 +280,7 @@ class PendingRequest:
 
     __slots__ = ("is_written", "response")
 
-    def __init__(self, response: "asyncio.Future[bytes]") -> None:
+    def __init__(self, response: asyncio.Future[bytes]) -> None:
         self.response = response
         self.is_written = False
 

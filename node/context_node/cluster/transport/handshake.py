@@ -116,7 +116,7 @@ class _Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
 
 
 _Body = _Hello | _Proof | _Refused
-_bodies: "msgspec.msgpack.Decoder[_Body]" = msgspec.msgpack.Decoder(_Body)
+_bodies: msgspec.msgpack.Decoder[_Body] = msgspec.msgpack.Decoder(_Body)
 _encode = msgspec.msgpack.Encoder().encode
 
 

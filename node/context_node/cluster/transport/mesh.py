@@ -66,7 +66,7 @@ class _Link:
     host: str
     port: int
     store: str
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
     """The task that connects to the peer, and reconnects whenever the connection is lost."""
     connection: PeerConnection | None = None
     """The most recent connection to this peer, which may have closed since. None until the first
@@ -76,7 +76,7 @@ class _Link:
     it. It stays open until its pending requests are answered."""
     absence: Absence = field(default_factory=Absence)
     """Why the connection to this peer last failed."""
-    outdated: "asyncio.Future[None]" = field(
+    outdated: asyncio.Future[None] = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
     """Resolve this future to make the node reconnect to this peer with the newest cluster secret.
@@ -462,13 +462,13 @@ class Transport:
 
     # --- life ---------------------------------------------------------------------------------
 
-    def _own(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _own(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._disown)
         return task
 
-    def _disown(self, task: "asyncio.Task[None]") -> None:
+    def _disown(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._report_error("a task of the transport failed", error)

@@ -11,7 +11,7 @@ client therefore does not trust responses, and rejects oversized ones.
 
 import ssl
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import aiohttp
@@ -23,8 +23,6 @@ from context_node.control.health.cluster_view import (
     SelfView,
     ShardComparison,
 )
-
-T = TypeVar("T")
 
 TIMEOUT_S = 60.0
 
@@ -119,7 +117,7 @@ class AdminClient:
         """Close the connections."""
         await self._session.close()
 
-    async def __aenter__(self) -> "AdminClient":
+    async def __aenter__(self) -> AdminClient:
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -229,7 +227,7 @@ class AdminClient:
     async def _step(self, method: str, path: str, body: dict[str, Any]) -> None:
         await self._request(method, path, body | self._epoch)
 
-    def _parse(self, kind: type[T], value: Any) -> T:
+    def _parse[T](self, kind: type[T], value: Any) -> T:
         try:
             return msgspec.convert(value, kind)
         except msgspec.ValidationError as error:

@@ -8,7 +8,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -80,8 +80,6 @@ WHOLE_RESULTS_LEVEL = 6
 """The feature level from which large results are kept as files. A node of release 0.5 would count
 such a file's tokens, and put it into windows."""
 
-T = TypeVar("T")
-Written = TypeVar("Written", bound=AppendResponse | TurnResponse)
 _WHOLE_RESULTS = b'"%b"' % WHOLE_RESULTS.encode()
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -164,7 +162,7 @@ def _operation(
     return operation
 
 
-async def respond_with_window(
+async def respond_with_window[Written: AppendResponse | TurnResponse](
     call: Call, context_id: str, response: Written, step: Stepped
 ) -> Written | web.Response:
     error: ApiError | ErrorResult | None = step.error
@@ -184,7 +182,7 @@ async def respond_with_window(
 
 
 async def _new_messages(
-    body: AppendBody, format: str | None, upload: "Upload"
+    body: AppendBody, format: str | None, upload: Upload
 ) -> Sequence[NewMessage]:
     if body.message is not UNSET and bytes(body.message) != b"null":
         if body.messages is not None:
@@ -241,7 +239,7 @@ def _response(call: Call, result: Appended, is_batch: bool, is_repaired: bool) -
     )
 
 
-async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> "Upload":
+async def read_upload(call: Call, context_id: str | None, is_replacement: bool = False) -> Upload:
     """Read the messages in a request body, and extract their base64 attachments for separate
     storage. Raises an `ApiError` if the body is invalid.
 
@@ -254,8 +252,8 @@ async def read_upload(call: Call, context_id: str | None, is_replacement: bool =
     return await upload.checked(call.service, context_id)
 
 
-async def with_results_that_fit(
-    call: Call, context_id: str, handle: Callable[["Upload"], Awaitable[T]]
+async def with_results_that_fit[T](
+    call: Call, context_id: str, handle: Callable[[Upload], Awaitable[T]]
 ) -> T:
     """Read a turn's request as `read_upload` does, and pass it to `handle`. While that finds it
     too large, call it again with more of the tools' results moved into files."""
@@ -273,7 +271,7 @@ async def with_results_that_fit(
     raise kind(text, **details)
 
 
-async def _receive(call: Call, rest_bytes_max: int, is_replacement: bool = False) -> "Upload":
+async def _receive(call: Call, rest_bytes_max: int, is_replacement: bool = False) -> Upload:
     limits = call.limits
     check_content_type(call.request, (JSON,))
     try:
@@ -324,11 +322,11 @@ class Upload:
         self._whole_results: dict[bytes, Part] = {}
         """The file of each result that was cut, by its digest."""
 
-    def with_json(self, json: bytes) -> "Upload":
+    def with_json(self, json: bytes) -> Upload:
         """Return an upload with the same files, of which no message was read yet."""
         return Upload(json, self._limits, self._is_replacement, self._found, self._key)
 
-    async def with_cut_results(self, plans: Iterator[Plan]) -> "Upload | None":
+    async def with_cut_results(self, plans: Iterator[Plan]) -> Upload | None:
         """Return the upload as the next of these plans leaves it that cuts anything, or None."""
         for plan in plans:
             arguments = self.json, self._found, self._key, plan, self._limits
@@ -346,7 +344,7 @@ class Upload:
         url = f"data:{media_type};base64,{stub.text}"
         self._whole_results[digest] = {"mediaType": media_type, "url": url}
 
-    async def checked(self, service: Service, context_id: str | None) -> "Upload":
+    async def checked(self, service: Service, context_id: str | None) -> Upload:
         """Check the size of the JSON, and resolve its references to the files of a context."""
         _check_rest(len(self.json), self._limits)
         # This cheap search saves most bodies from being decoded twice.

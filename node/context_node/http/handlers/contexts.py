@@ -195,7 +195,7 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
         raise InvalidRequest(f"turn takes one or more of {known}, with commas.", field="turn")
     if query.user is not None:  # A node of 0.5 would list everybody's.
         await call.service.feature_level.require(MEMBERS_LEVEL, "Lists by user")
-    given = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
+    given: dict[str, Any] = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
     operation = ListContexts(**given, metadata=filters)
     views, next_cursor = await call.service.lists.list_contexts(operation)
     return ContextsResponse([shown_context(call, view) for view in views], next_cursor)

@@ -158,7 +158,7 @@ class PageSource:
                 await self._follow(self._frames, self._events, left_s, send_now)
         return self._ready.popleft() if self._ready else None
 
-    def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+    def data(self, frame: Frame) -> AsyncGenerator[bytes]:
         return with_files(self._call, self._context_id, self._memory, frame.data, self._file_keys)
 
     def envelope(self, frame: Frame | None) -> tuple[bytes, bytes]:
@@ -356,7 +356,7 @@ class ChunkSource:
             raise Overloaded(text, retry_after_s=1)
         return self._batch(chunks) if chunks else None
 
-    def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+    def data(self, frame: Frame) -> AsyncGenerator[bytes]:
         keys: Collection[str] = self._answer.tail.file_keys
         return with_files(self._call, self._context_id, self._memory, frame.data, keys)
 

@@ -73,7 +73,7 @@ class EventSource(Protocol):
         """Wait for the next event. Returns None to be called again, and raises `StreamEnd`. While
         it waits, it may write events with `Outlet.send_now`."""
 
-    def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+    def data(self, frame: Frame) -> AsyncGenerator[bytes]:
         """Yield an event's payload in chunks."""
 
 
@@ -227,7 +227,7 @@ class Source:
             frame = await self._pull(self._subscription, timeout_s, take)
         return self._checked(frame)
 
-    async def data(self, frame: Frame) -> AsyncGenerator[bytes, None]:
+    async def data(self, frame: Frame) -> AsyncGenerator[bytes]:
         """Yield the JSON payload of a stream event in chunks. Messages are converted to the format
         that the client asked for, and their attached files are filled in. Raises an `ApiError` if a
         file cannot be read."""
@@ -297,7 +297,7 @@ class Source:
 
 async def with_files(
     call: Call, context_id: str, memory: StreamMemory, data: bytes, keys: Collection[str]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield an event's data in chunks, with files in place of the placeholders that have one of
     these keys. Raises an `ApiError` if a file cannot be read."""
     if not (keys and inline_bytes(data, keys)):
@@ -365,7 +365,7 @@ class Outlet:
         self._call.environment.streams.heartbeats.postpone(self._beat)
         return True
 
-    async def send(self, frame: Frame, pieces: AsyncGenerator[bytes, None]) -> None:
+    async def send(self, frame: Frame, pieces: AsyncGenerator[bytes]) -> None:
         """Write an event whose payload is `pieces`. A large one goes in chunks, each smaller than
         twice `PIECE_BYTES`. Raises `TimeoutError` if the client does not read."""
         unsent, ending = self._envelope(frame)

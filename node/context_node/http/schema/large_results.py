@@ -86,7 +86,7 @@ def cut_results(
         cutter = _Cutter(files, key, limits.file_bytes_max)
         for result, excerpt_bytes in _chosen(body, len(json), key, plan, limits):
             cutter.cut(result, excerpt_bytes)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, TooManyValues):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError, TooManyValues:
         return None
     return Cut(body.encode(), cutter.results) if cutter.results else None
 

@@ -74,7 +74,7 @@ class AppendResponse(msgspec.Struct, frozen=True):
     repaired: Literal[True] | UnsetType = UNSET
     recall: RecallResult | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
-    window_error: "Problem | UnsetType" = UNSET
+    window_error: Problem | UnsetType = UNSET
 
 
 class WindowSize(msgspec.Struct, frozen=True):
@@ -130,7 +130,7 @@ class TurnResponse(msgspec.Struct, frozen=True):
     """A turn, after you have begun it or written to it."""
 
     state: TurnState
-    messages: list["Message"]
+    messages: list[Message]
     """The answer's finished messages: after a begin those so far (the newest 200), and after a
     write the new ones. Empty without the scope `read`."""
     calls: list[ToolCall] | UnsetType = UNSET
@@ -149,7 +149,7 @@ class TurnResponse(msgspec.Struct, frozen=True):
     question_seq: Seq | UnsetType = UNSET
     seq: Seq | UnsetType = UNSET
     """The draft: the message that the model is writing."""
-    draft: "Message | UnsetType" = UNSET
+    draft: Message | UnsetType = UNSET
     """The draft, if it has content that your next write must keep: after a begin, such as the calls
     that were approved, and after a write with `more`."""
     chunks: list[dict[str, Any]] | UnsetType = UNSET
@@ -182,7 +182,7 @@ class TurnResponse(msgspec.Struct, frozen=True):
     repaired: Literal[True] | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     """The input of the model's next call, if you have asked for it and have the token."""
-    window_error: "Problem | UnsetType" = UNSET
+    window_error: Problem | UnsetType = UNSET
 
 
 class LiveStatus(msgspec.Struct, frozen=True, gc=False):
@@ -197,7 +197,7 @@ class LiveStatus(msgspec.Struct, frozen=True, gc=False):
     after a change of leader."""
     followed: bool = False
     """Whether somebody is reading along. If not, let the text wait for the next heartbeat."""
-    error: "Problem | UnsetType" = UNSET
+    error: Problem | UnsetType = UNSET
 
 
 class LiveResponse(msgspec.Struct, frozen=True):

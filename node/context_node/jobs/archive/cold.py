@@ -94,7 +94,7 @@ class ColdReads:
             self._remember(context_id, incarnation, found)
         return found
 
-    def _cached(self, context_id: str, incarnation: int) -> "_Cached":
+    def _cached(self, context_id: str, incarnation: int) -> _Cached:
         held = self._cache.get(context_id)
         return held if held and held.incarnation == incarnation else _Cached(incarnation, {}, 0)
 

@@ -153,7 +153,7 @@ class Postgres:
         try:
             async with asyncio.timeout(CLOSE_S):
                 await pool.close()
-        except (TimeoutError, asyncpg.PostgresError, asyncpg.InterfaceError, OSError):
+        except TimeoutError, asyncpg.PostgresError, asyncpg.InterfaceError, OSError:
             pool.terminate()
             # The sockets are closed in the next turn of the loop.
             await asyncio.sleep(0)

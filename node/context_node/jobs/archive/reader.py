@@ -141,7 +141,7 @@ class ArchiveReader:
 
     async def contexts(
         self, prefix: str = "", *, first_shard: int = 0
-    ) -> AsyncGenerator[ArchivedContextRow, None]:
+    ) -> AsyncGenerator[ArchivedContextRow]:
         """Yield the archived contexts whose id starts with `prefix`, sorted by id. If an id was
         reused, its newest context comes first. A predecessor's row counts only from `first_shard`
         on, and only if no later cluster has archived that id.
@@ -196,7 +196,7 @@ class ArchiveReader:
         found = await self._value(sql.POSITION, context_id, incarnation)
         return None if found is None else int(found)
 
-    async def stray(self, prefix: str = "") -> AsyncGenerator[Stray, None]:
+    async def stray(self, prefix: str = "") -> AsyncGenerator[Stray]:
         """Yield a report for each context that has orphaned messages in Postgres.
 
         A message is orphaned if its context is missing from the archive, or if its seq is above the
@@ -283,7 +283,7 @@ class ArchiveReader:
         rows = await self._rows(statement, *values)
         return rows[0][0] if rows else None
 
-    def _held(self) -> "asyncpg.Pool[Any]":
+    def _held(self) -> asyncpg.Pool[Any]:
         if self._pool is None:
             raise ArchiveError("closed", "the archive is not connected")
         return self._pool

@@ -68,11 +68,11 @@ class Destination:
 
     def __init__(
         self,
-        store: "ObjectStore",
+        store: ObjectStore,
         url: str,
         secrets: tuple[str, ...] = (),
-        first: "ObjectStore | None" = None,
-        with_checksums: "ObjectStore | None" = None,
+        first: ObjectStore | None = None,
+        with_checksums: ObjectStore | None = None,
     ) -> None:
         """Wrap the obstore client `store`.
 
@@ -86,7 +86,7 @@ class Destination:
         self._later_store, self._quick_store = store, self._store
         self._secrets = secrets
 
-    def adopt(self, other: "Destination") -> None:
+    def adopt(self, other: Destination) -> None:
         """Switch to the newer credentials of `other`, which must have the same URL."""
         self._store, self._later_store = other._store, other._later_store
         self._quick_store, self._with_checksums = other._quick_store, other._with_checksums
@@ -96,7 +96,7 @@ class Destination:
         """Write a file atomically and durably."""
         await self._put(path, data)
 
-    async def _put(self, path: str, data: bytes) -> "PutResult":
+    async def _put(self, path: str, data: bytes) -> PutResult:
         with self._errors(f"write {path} to"):
             try:
                 # A multipart upload that is killed would leave parts which no listing shows.
@@ -290,7 +290,7 @@ def _is_known(url: str, variable: str) -> bool:
     return True
 
 
-def _info(meta: "ObjectMeta") -> FileInfo:
+def _info(meta: ObjectMeta) -> FileInfo:
     return FileInfo(meta["path"], meta["size"], int(meta["last_modified"].timestamp() * 1000))
 
 
@@ -305,7 +305,7 @@ def _folder(root: Path, create: bool) -> Folder:
     return Folder(root)
 
 
-def _client_options(environment: Mapping[str, str]) -> "ClientConfig":
+def _client_options(environment: Mapping[str, str]) -> ClientConfig:
     options: ClientConfig = {"timeout": timedelta(minutes=5), "read_timeout": timedelta(seconds=30)}
     if any(environment.get(name, "").startswith("http://") for name in _ENDPOINTS):
         options["allow_http"] = True
@@ -314,7 +314,7 @@ def _client_options(environment: Mapping[str, str]) -> "ClientConfig":
     return options
 
 
-def _retries(retry_s: float) -> "RetryConfig":
+def _retries(retry_s: float) -> RetryConfig:
     return {
         "max_retries": 100,
         "retry_timeout": timedelta(seconds=retry_s),

@@ -16,7 +16,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -40,8 +40,6 @@ becomes a single Raft log entry."""
 
 _READS_MAX: Final = 5
 _UNKNOWN_CLUSTER: Final = "unknown"
-
-T = TypeVar("T")
 
 
 class _Index(msgspec.Struct):
@@ -292,7 +290,7 @@ def _encode(value: object) -> bytes:
     return sha256(data).digest() + data
 
 
-async def _read(destination: Destination, path: str, kind: type[T]) -> T | None:
+async def _read[T](destination: Destination, path: str, kind: type[T]) -> T | None:
     """Read and decode a file that begins with its SHA-256. None if it is missing or damaged."""
     data = await destination.get(path) or b""
     if sha256(data[32:]).digest() != data[:32]:

@@ -16,7 +16,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 import zstandard
@@ -49,7 +49,6 @@ _cursors = msgspec.msgpack.Decoder(list[BackupCursor])
 _encoded_batches = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _batch = msgspec.msgpack.Decoder(BackupBatch)
 
-Item = TypeVar("Item", BackupCursor, BackupBatch)
 
 LAYERS_MAX: Final = 12
 """How many incremental backups of a shard may build on each other before some are merged. A restore
@@ -224,7 +223,7 @@ async def merged_cursors(
             await reader.advance()
 
 
-class _LayerReader(Generic[Item]):
+class _LayerReader[Item: (BackupCursor, BackupBatch)]:
     """A cursor over the data that one incremental backup saved for a shard. It downloads one file
     at a time. `item` is the current record, or None at the end."""
 
@@ -239,7 +238,7 @@ class _LayerReader(Generic[Item]):
     @classmethod
     async def open(
         cls, layer: Layer, read: Callable[[RowsObject], Awaitable[Iterable[Item]]]
-    ) -> "_LayerReader[Item]":
+    ) -> _LayerReader[Item]:
         reader = cls(layer, read)
         await reader.advance()
         return reader
@@ -347,7 +346,9 @@ def _take_unsealed(ordinal: int, header: Header) -> BackupBatch | None:
     return batch if batch.messages else None
 
 
-def _leading(readers: list[_LayerReader[Item]]) -> list[tuple[_LayerReader[Item], Item]]:
+def _leading[Item: (BackupCursor, BackupBatch)](
+    readers: list[_LayerReader[Item]],
+) -> list[tuple[_LayerReader[Item], Item]]:
     """Pick the items that come next when merging several incremental backups.
 
     Each reader goes through one backup, sorted by the contexts' primary key. Returns `(reader,

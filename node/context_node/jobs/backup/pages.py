@@ -7,7 +7,7 @@ consistently, because all its mutable data is in the first page.
 from collections.abc import Iterator
 from contextlib import closing
 from hashlib import blake2b
-from typing import Annotated, Any, Final, Protocol, TypeVar
+from typing import Annotated, Any, Final, Protocol
 
 import apsw
 import msgspec
@@ -86,8 +86,6 @@ _ANCHOR: Final = (
     f"SELECT (SELECT substr(packed, -{CHECKSUM_BYTES}) FROM messages WHERE row_id=?),"
     " (SELECT record FROM rewrites WHERE ordinal=? AND version<=? ORDER BY version DESC LIMIT 1)"
 )
-
-Result = TypeVar("Result")
 
 
 class Remainder(msgspec.Struct, array_like=True):
@@ -457,7 +455,7 @@ class ShardReader:
     async def events(self, first: int, *, is_restored: bool) -> list[NumberedEvent]:
         return await self._ask(EventsQuery(first, is_restored), tuple[int, list[NumberedEvent]])
 
-    async def _ask(self, query: Query, kind: type[tuple[int, Result]]) -> Result:
+    async def _ask[Result](self, query: Query, kind: type[tuple[int, Result]]) -> Result:
         response = await self._input.ask(self._shard, query, self._index)
         self._index, result = msgspec.msgpack.decode(response, type=kind)
         return result

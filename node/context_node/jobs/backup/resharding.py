@@ -60,9 +60,7 @@ class RestorePlan:
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
-    async def parts(
-        self, part_bytes: int = PART_BYTES
-    ) -> AsyncGenerator[tuple[int, LoadPart], None]:
+    async def parts(self, part_bytes: int = PART_BYTES) -> AsyncGenerator[tuple[int, LoadPart]]:
         """Yield the requests that load the backup into the cluster, as (target shard, request).
         Each shard's last request is empty, which signals the end. Raises `BackupError`."""
         backup, size = restore_id(self.manifest), min(part_bytes, WAITING_BYTES_MAX // self.shards)

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 import apsw
 
@@ -39,7 +39,6 @@ from context_windows.window.ranges import Range
 
 logger = logging.getLogger("contextstore.embeddings")
 
-T = TypeVar("T")
 
 QUEUED_MAX: Final = 10_000
 """Maximum number of contexts in the queue for embedding. Contexts that do not fit are picked up
@@ -190,7 +189,7 @@ class Indexer:
             self._worker.close()
             self._store.close()
 
-    async def in_thread(self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
+    async def in_thread[T](self, job: Callable[[], T], *, is_deleting: bool = False) -> T:
         """Run `job` on the vector database's thread, and return its result. Raises `RunError` if
         the database fails.
 
@@ -341,7 +340,7 @@ class Indexer:
             bodies = await self._histories.read(
                 replica, context, [(progress.seq + 1, last)], bytes_max=BATCH_BYTES
             )
-        except (ApiError, StorageError):
+        except ApiError, StorageError:
             self._scans[progress.shard] = (self._loop.time() + RESCAN_S, "")
             return None
         left = [row for row in bodies if row[0] not in erased]

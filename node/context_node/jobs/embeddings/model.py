@@ -268,7 +268,7 @@ class Endpoint:
         check_status(response, _ADVICE)
         try:
             found = _decode_response(response.data).data
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             found = []
         if len(found) != len(texts):
             raise RunError("invalid", "The response does not have an embedding for each text.")
@@ -351,7 +351,7 @@ class LocalModel:
             raise _ended()
         try:
             return _decode_line(await self._process.stdout.readline())
-        except (msgspec.DecodeError, ValueError, OSError):
+        except msgspec.DecodeError, ValueError, OSError:
             raise _ended() from None
 
     async def close(self) -> None:

@@ -132,7 +132,7 @@ def read_key(path: Path, missing: str) -> str:
     try:
         with path.open("rb") as file:
             key = file.read(KEY_BYTES_MAX).decode("ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         key = ""
     if not key or not key.isprintable():
         raise RunError("key", missing)
@@ -223,7 +223,7 @@ def _error_code(data: bytes) -> str:
     message is ignored, because it may quote the conversation or the key."""
     try:
         response = msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return ""
     if isinstance(response, list) and response:
         response = response[0]
@@ -242,5 +242,5 @@ def decode_object(data: bytes) -> dict[str, Any]:
     """Parse a response body as a JSON object. Raises `RunError` if it is not one."""
     try:
         return msgspec.json.decode(data, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         raise RunError("invalid", "The response is not a JSON object.") from None

@@ -154,7 +154,7 @@ async def _ask_openai(
         text, reason = choice["message"]["content"], choice.get("finish_reason")
         if isinstance(text, list):  # as Mistral's reasoning models
             text = _join_text(text)
-    except (KeyError, IndexError, TypeError, AttributeError):
+    except KeyError, IndexError, TypeError, AttributeError:
         raise RunError("invalid", "The response is not a chat completion.") from None
     return _checked(text, reason)
 
@@ -185,7 +185,7 @@ async def _ask_anthropic(
     billed.append(response.get("usage"))
     try:
         text = _join_text(response["content"])
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise RunError("invalid", "The response is not a message of Anthropic's API.") from None
     return _checked(text, response.get("stop_reason"))
 
@@ -297,7 +297,7 @@ def decode_secret(key: str) -> bytes:
     `RunError` if it is malformed."""
     try:
         return base64.b64decode(key.removeprefix("whsec_"), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise RunError(
             "key", "The webhook's key must be `whsec_` and base64, as `openssl rand -base64 32`."
         ) from None

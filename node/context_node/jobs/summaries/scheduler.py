@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 
@@ -229,8 +229,6 @@ class DueContexts:
                 if strategy.compactor is not None and (is_above or meta.window.unsummarized):
                     self.add((replica.shard, stored.id))
 
-
-T = TypeVar("T")
 
 # --- runs ----------------------------------------------------------------------------------------
 

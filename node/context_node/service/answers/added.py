@@ -29,7 +29,7 @@ class Added(msgspec.Struct, frozen=True):
     """Those of `waiting` that stand between the answer's question and the cut."""
 
     @classmethod
-    async def behind(cls, history: StoredAnswers, answer: Answer, cut_seq: int) -> "Added":
+    async def behind(cls, history: StoredAnswers, answer: Answer, cut_seq: int) -> Added:
         """Find them for a branch that leaves the messages from `cut_seq` on behind."""
         ref = history.ref
         with ref.unchanged():
@@ -47,7 +47,7 @@ class Added(msgspec.Struct, frozen=True):
         kept = {each.seq for each in self.others} | {each.seq for each in self.staying}
         return {each.seq for each in self.waiting} <= kept
 
-    def without_waiting(self) -> "Added":
+    def without_waiting(self) -> Added:
         return replace(self, waiting=(), callers=(), staying=())
 
     async def copy(self, log: TurnLog, ref: ContextRef) -> None:

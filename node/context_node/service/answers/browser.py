@@ -97,7 +97,7 @@ def _is_same_json(stored: Any, sent: Any) -> bool:
         has_same_keys = stored.keys() == sent.keys()
         return has_same_keys and all(_is_same_json(stored[name], sent[name]) for name in sent)
     if isinstance(stored, list) and isinstance(sent, list):
-        return len(stored) == len(sent) and all(map(_is_same_json, stored, sent))
+        return len(stored) == len(sent) and all(map(_is_same_json, stored, sent, strict=False))
     if type(stored) in (int, float) and type(sent) in (int, float):
         return float(stored) == float(sent)
     return type(stored) is type(sent) and bool(stored == sent)

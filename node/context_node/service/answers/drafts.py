@@ -249,7 +249,7 @@ class Drafts(Operations):
                 if seq in live.drafts:
                     await self.log.close_stray_draft(ref, seq, ending)
                 live.drafts.pop(seq, None)
-        except (ContextNotFound, ContextTombstoned, MessageNotFound, TooLarge):
+        except ContextNotFound, ContextTombstoned, MessageNotFound, TooLarge:
             # Another attempt would fail too, and would hold up the context's turn.
             for seq in seqs:
                 live.drafts.pop(seq, None)

@@ -52,7 +52,7 @@ class Ask(msgspec.Struct, frozen=True):
     def message(self) -> NewMessage:
         return self.append.messages[0]
 
-    def again(self, question: MessageName) -> "AskAgain":
+    def again(self, question: MessageName) -> AskAgain:
         return AskAgain(self.writer, question, self.only_waits)
 
 

@@ -30,7 +30,7 @@ class Stored:
     marks: Marks
 
     @classmethod
-    def decode(cls, body: bytes) -> "Stored":
+    def decode(cls, body: bytes) -> Stored:
         fields = msgspec.json.decode(body)
         marks = Marks.of(fields["metadata"])
         return cls(body, fields, fields["seq"], fields["role"], fields["parts"], marks)

@@ -243,7 +243,7 @@ class _Repair:
             return part
         try:
             arguments = msgspec.json.decode(text.strip() or "{}", type=dict[str, object] | None)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             arguments = None
             broken[calls.call_id(part)] = text[:1_000]
             self.is_cut |= _is_cut(text)

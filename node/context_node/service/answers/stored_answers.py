@@ -117,7 +117,7 @@ class Answer:
     def has_id(self, id: str | None) -> bool:
         return bool(self.messages) and self.newest.id == id
 
-    def before(self, seq: int) -> "Answer":
+    def before(self, seq: int) -> Answer:
         """Return the answer without its messages from `seq` on. With 0, all stay."""
         kept = Answer(self.first, self.last)
         for message in self.messages:
@@ -307,7 +307,7 @@ class StoredAnswers:
         before = [each for each in ordered if positions[each.seq] <= question_seq]
         return before, ordered[len(before) :]
 
-    async def askers_after(self, seq: int) -> AsyncGenerator[Stored, None]:
+    async def askers_after(self, seq: int) -> AsyncGenerator[Stored]:
         """Yield the questions of the active branch that stand, or are answered, after `seq`."""
         known: set[str | None] = {None}
         async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
@@ -468,7 +468,7 @@ class StoredAnswers:
                 return variant
         return 0
 
-    async def _after(self, branch: Branch, seq: int) -> AsyncGenerator[Stored, None]:
+    async def _after(self, branch: Branch, seq: int) -> AsyncGenerator[Stored]:
         while ranges := branch.after(seq, READ_MESSAGES):
             for message in await self._read(ranges):
                 seq = message.seq

@@ -50,7 +50,7 @@ class Suspects:
     @classmethod
     def among(
         cls, reading: Reading, earlier: Sequence[Stored], own: Sequence[Stored], used_tokens: int
-    ) -> "Suspects":
+    ) -> Suspects:
         """`earlier` are the window's messages before the turn's question, and `own` the others."""
         exchanges = _exchanges(earlier)
         unaccepted, mark = _since_last_accepted(exchanges)

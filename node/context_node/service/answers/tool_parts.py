@@ -34,7 +34,7 @@ class ToolPart:
     state: str
 
     @classmethod
-    def of(cls, part: Part) -> "ToolPart | None":
+    def of(cls, part: Part) -> ToolPart | None:
         """Return None for any other kind of part."""
         if "toolCallId" not in part or part_kind(part) != kinds.CALL_AND_RESULT:
             return None
@@ -98,7 +98,7 @@ class ToolPart:
         """Whether it has an output, or a decision after which the server produces one."""
         return self.state.startswith(("output-", "approval-responded"))
 
-    def with_decision(self, decision: Decision) -> "ToolPart":
+    def with_decision(self, decision: Decision) -> ToolPart:
         """Return it with a person's decision, if it waits for one."""
         if not self.awaits_approval:
             return self

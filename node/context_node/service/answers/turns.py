@@ -170,7 +170,7 @@ class Turns(Operations):
                 KeptCalls(self.log, ref).taking_late_results(request.token),
             ):
                 return await self.write_locks.repeat(context_id, attempt)
-        except (ContextNotFound, ContextTombstoned):
+        except ContextNotFound, ContextTombstoned:
             raise turn_ended("stopped") from None
 
     @write(On.SHARD_LEADER)

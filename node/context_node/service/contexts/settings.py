@@ -150,7 +150,7 @@ class ContextSettings:
                 return False
             try:
                 command = await self._prepared(replica, command, request)
-            except (BudgetTooSmallError, PolicyDeleted, Unprocessable):
+            except BudgetTooSmallError, PolicyDeleted, Unprocessable:
                 if request.key is None:
                     raise  # With a key it may be a retry, which gets its first result.
             if if_revision is not None:

@@ -377,7 +377,7 @@ async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:
     async def purge(command: Purge) -> bool:
         try:
             accepted(await replica.propose(command))
-        except (ContextNotFound, VersionConflict):
+        except ContextNotFound, VersionConflict:
             return False
         return True
 

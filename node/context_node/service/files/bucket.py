@@ -34,7 +34,7 @@ def open_bucket(url: str, credentials_dir: Path | None) -> Destination:
             for path in credentials_dir.iterdir()
             if path.name.startswith(("AWS_", "AZURE_", "GOOGLE_"))
         }
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         credentials = {}
     # Only Google's key, a JSON document, has several lines.
     lines = [value for name, value in credentials.items() if not name.startswith("GOOGLE_")]

@@ -71,7 +71,7 @@ class Leftovers:
                     self._has_versions = await self._bucket.may_keep_versions()
                     self._versions_at_s = now_s + VERSIONS_PROBE_S
                 self._old_folder = await self._find_old_folder(self._bucket)
-        except (ApiError, BackupError, StorageError, TimeoutError):
+        except ApiError, BackupError, StorageError, TimeoutError:
             return False
         return True
 

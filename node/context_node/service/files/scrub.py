@@ -61,7 +61,7 @@ class FileScrub:
             while replica.leads:
                 try:
                     found = replica.store.files.next_object(after, last)
-                except (ApiError, StorageError):
+                except ApiError, StorageError:
                     return False
                 if found is None:
                     break

@@ -125,7 +125,7 @@ class FileMover:
             for replica in replicas:
                 try:
                     await self._turn(replica)
-                except (ApiError, StorageError):
+                except ApiError, StorageError:
                     self._led.pop(replica.shard, None)  # It may have left an orphan.
                 except BackupError as error:
                     self._led.pop(replica.shard, None)

@@ -53,7 +53,7 @@ class PageEvents:
         self.trim()
 
     @classmethod
-    def resumed(cls, head_seq: int, turn: TurnView | None, files_url: str | None) -> "PageEvents":
+    def resumed(cls, head_seq: int, turn: TurnView | None, files_url: str | None) -> PageEvents:
         """Follow a chat without reading the page that the browser has. Its turn must have ended.
         New questions and their answers become events, and all else raises `Outdated`."""
         events = cls(UiPage(head_seq=head_seq), turn, files_url)

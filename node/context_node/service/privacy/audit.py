@@ -56,7 +56,7 @@ class Audit(Operations):
         try:
             async with asyncio.timeout(STORE_TIMEOUT_S):
                 await self.note_call(event)
-        except (ApiError, TimeoutError):
+        except ApiError, TimeoutError:
             fields = {"action": event.action, "request_id": event.actor.request_id}
             logger.warning(
                 "an audit event was logged, but may be missing from the audit trail",

@@ -208,7 +208,7 @@ class MessageErasures(Operations):
                 # the message.
                 await gather_all(self.files.cancel_forks(shard, [context_id]) for shard in shards)
                 forks, cursor = await self.lists.list_contexts(request)
-        except (ApiError, StorageError, TimeoutError):
+        except ApiError, StorageError, TimeoutError:
             return [], False
         return [fork.id for fork in forks if not _was_forked_before(fork, seq)], cursor is None
 

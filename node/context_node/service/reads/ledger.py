@@ -54,7 +54,9 @@ class Ledger(Operations):
             for column, rows in (await self.shard_usage(shard, wanted.start, prefix)).items():
                 for value, counts in rows:
                     known = found[column].get(value)
-                    found[column][value] = [*map(add, known, counts)] if known else counts
+                    found[column][value] = (
+                        [*map(add, known, counts, strict=False)] if known else counts
+                    )
         return wanted, found
 
     @read(On.SHARD_REPLICA)

@@ -250,7 +250,7 @@ def _decode_cursor(request: ListContexts) -> Position | None:
         query, rank, context_id = msgspec.msgpack.decode(data, type=tuple[bytes, int, str])
         if not -(2**63) < rank < 2**63:
             raise ValueError
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         raise InvalidRequest(
             "cursor is not valid; start again without it.", field="cursor"
         ) from None

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -82,8 +82,6 @@ _GRAMMAR = frozenset(
 )
 """Common English words that say nothing about a question's topic. They get little weight when
 deciding whether a message is relevant to the question."""
-
-Result = TypeVar("Result")
 
 
 class Located(NamedTuple):
@@ -195,14 +193,14 @@ class OtherContexts(Operations):
             async with asyncio.timeout(self.wait_s):
                 await self.confirm_leader(shard)
             del self._late[shard]
-        except (ApiError, TimeoutError):
+        except ApiError, TimeoutError:
             self._late[shard] = {None}
 
     @read(On.SHARD_LEADER)
     async def confirm_leader(self, shard: int) -> None:
         await self.shards.current(shard)
 
-    async def _ask(
+    async def _ask[Result](
         self,
         asking: Asking,
         shards: Iterable[int],
@@ -224,7 +222,7 @@ class OtherContexts(Operations):
                     async with asyncio.timeout_at(until_s):
                         await next_slice()  # The calls of many requests may begin at once.
                         return [await ask(shard)]
-                except (ApiError, TimeoutError):
+                except ApiError, TimeoutError:
                     late = self._late.setdefault(shard, set())
                     late.add(asking.peers.scope if len(late) < LATE_SCOPES_MAX else None)
             asking.is_partial = True

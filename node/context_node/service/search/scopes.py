@@ -79,7 +79,7 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
 
 async def chats_in_scope(
     replica: Replica, scope: RecallScope, tenants: Tenants
-) -> AsyncGenerator[tuple[str, ContextMeta], None]:
+) -> AsyncGenerator[tuple[str, ContextMeta]]:
     """Yield `(id, state)` for each chat in one shard that belongs to `scope`, in id order.
     Soft-deleted chats are included.
 

@@ -121,7 +121,7 @@ class WordCounts:
     messages: int = 0
     matching: dict[str, int] = field(default_factory=dict)
 
-    def add(self, other: "WordCounts") -> None:
+    def add(self, other: WordCounts) -> None:
         self.messages += other.messages
         for term, count in other.matching.items():
             self.matching[term] = self.matching.get(term, 0) + count
@@ -147,7 +147,7 @@ class Searcher:
 
     is_on: bool
     """Whether this node keeps a search index. If not, searches find nothing."""
-    embeddings: "Embeddings | None"
+    embeddings: Embeddings | None
     """Provides semantic search; None if no embedding model is configured."""
 
     async def scores(

@@ -589,7 +589,7 @@ class _MessageFrames:
             self.forget()
         return delta
 
-    def _last(self) -> "_Decoded":
+    def _last(self) -> _Decoded:
         if self._decoded is None:
             message = msgspec.json.decode(self._body)
             self._decoded = _Decoded(message, shown(message, self._format))
@@ -610,7 +610,7 @@ class _MessageFrames:
         """`data` is a delta whose only change adds `text` to the part of `piece`."""
         self._run = piece, data.removesuffix(b"%b}]}" % encode_json(text))
 
-    def _delta(self, old: "_Decoded", piece: Piece | None = None) -> Frame | None:
+    def _delta(self, old: _Decoded, piece: Piece | None = None) -> Frame | None:
         new = self._last().shown
         if "live" in old.shown and self.is_large:
             new = {"live": False, **new}  # A delta cannot remove a field.

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -82,9 +81,6 @@ batches of this size, so that other requests do not wait long."""
 REMOVED_AT_ONCE = 100
 """Cancelling a restore deletes the contexts restored so far. This is how many are deleted from a
 shard in one batch."""
-
-
-Result = TypeVar("Result")
 
 
 @dataclass(kw_only=True, eq=False)
@@ -205,7 +201,7 @@ class Backups(Operations):
             replica, partial(pages.encode_response, replica.flusher.stored_index, data)
         )
 
-    async def _paced(self, replica: Replica, job: Callable[[], Result]) -> Result:
+    async def _paced[Result](self, replica: Replica, job: Callable[[], Result]) -> Result:
         loop = asyncio.get_running_loop()
         async with self._page_turn:
             await asyncio.sleep(max(0.0, self._next_page_at_s - loop.time()))
@@ -430,7 +426,9 @@ class Backups(Operations):
             check_numbers(record.token_budget, None, None, record.tokenizer)
             await check_countable(record.preamble, self.policies.defaults.tokenizer)
 
-    async def _on_all_shards(self, call: Callable[[int], Awaitable[Result]]) -> list[Result]:
+    async def _on_all_shards[Result](
+        self, call: Callable[[int], Awaitable[Result]]
+    ) -> list[Result]:
         """Run `call(shard)` for every shard, `SHARDS_AT_ONCE` at a time, and return the results in
         shard order. If a call fails, its error is raised after the other running calls have
         finished."""

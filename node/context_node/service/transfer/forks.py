@@ -197,7 +197,7 @@ class Forks(Operations):
                 shard, part = shard_for(fork_id, self.shards.count), LoadPart(name, parts, [batch])
                 await self.loads.load_rows(shard, part, start if parts == 1 else None)
                 on_progress()
-        except (OutcomeUnknown, FileNotFound):
+        except OutcomeUnknown, FileNotFound:
             raise Stale(INTERRUPTED) from None
         await self.fork_messages(source_id, plan.point, plan.point.seq + 1)  # checks the source
         preamble = encode_preamble(plan.preamble) if plan.preamble != NO_PREAMBLE else b""

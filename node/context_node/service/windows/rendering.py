@@ -753,5 +753,5 @@ def _read_base(base: str) -> list[Prefix]:
     """
     try:
         return list(_PREFIX.iter_unpack(urlsafe_b64decode(base + "==")))
-    except (ValueError, StructError):
+    except ValueError, StructError:
         return []

@@ -148,7 +148,7 @@ class WindowView(msgspec.Struct):
     warnings: tuple[str, ...] = ()
     sent: SentView | None = None
 
-    def copy(self) -> "WindowView":
+    def copy(self) -> WindowView:
         """Return a snapshot that later writes to the context do not affect."""
         stored = self.stored.copy()
         window = stored if self.window is self.stored else self.window.copy()

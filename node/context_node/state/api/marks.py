@@ -78,7 +78,7 @@ class Marks(msgspec.Struct, frozen=True, gc=False):
     outcomes: Mapping[str, Outcome]
 
     @classmethod
-    def of(cls, metadata: Mapping[str, Any]) -> "Marks":
+    def of(cls, metadata: Mapping[str, Any]) -> Marks:
         ending, outcomes = metadata.get(ENDING), metadata.get(OUTCOMES)
         return cls(
             turn=_text(metadata.get(TURN)),

@@ -57,7 +57,7 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     recall: bool | None = None
     """Whether to search for older messages that are relevant to the new user message, and quote
     them in the window. None lets the policy decide."""
-    settings: "CallSettings | None" = None
+    settings: CallSettings | None = None
     """The settings, such as the model and token budget, that the client sent along with the
     messages. None leaves the context's settings as they are."""
     payer: Payer | None = None

@@ -427,7 +427,7 @@ class Totals(msgspec.Struct, frozen=True, gc=False):
     """The total size of the contexts in bytes, before compression and replication. Storage limits
     apply to this number."""
 
-    def __add__(self, other: "Totals") -> "Totals":
+    def __add__(self, other: Totals) -> Totals:
         return Totals(
             self.contexts + other.contexts, self.messages + other.messages, self.bytes + other.bytes
         )

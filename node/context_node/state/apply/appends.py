@@ -298,7 +298,7 @@ def _revise(
     return _carry_out_append(state, context, command, late, former, resent)
 
 
-def _prepare_revision(context: Context, row: IdRow) -> tuple["FormerRevision", Window]:
+def _prepare_revision(context: Context, row: IdRow) -> tuple[FormerRevision, Window]:
     """Prepare to update a streaming message, which `row` identifies.
 
     Returns `(the message's state before the update, the window to put the update into)`. If the

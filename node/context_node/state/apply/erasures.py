@@ -92,7 +92,7 @@ class ErasureScope(NamedTuple):
     """As in `EraseMessage`."""
 
     @classmethod
-    def of(cls, context: Context, seq: int, asked_seq: int = 0) -> "ErasureScope":
+    def of(cls, context: Context, seq: int, asked_seq: int = 0) -> ErasureScope:
         meta = context.meta
         later = [
             at
@@ -110,7 +110,7 @@ class ErasureScope(NamedTuple):
         """
         return self.seq, *[at for at in self.provider_summaries if at != self.seq]
 
-    def on(self, branch: Branch) -> "ErasureScope | None":
+    def on(self, branch: Branch) -> ErasureScope | None:
         """Narrow the set of messages that an erasure affects to those on `branch`. Return None if
         the erased message is not on that branch.
 

@@ -7,7 +7,6 @@ to the archive, the command is refused.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,14 +28,15 @@ CARRIED_BYTES_MAX = 1 << 20
 this, the entry lists only their seqs, and each replica reads the messages from its own database."""
 
 Returning = AppendMessages | PutConfig | RebuildWindow | SwitchBranch
-AnyReturning = TypeVar("AnyReturning", bound=Returning)
 
 
 def has_references(command: Command) -> bool:
     return any(not message.body for message in returning(command))
 
 
-def by_reference(command: AnyReturning, context: Context | None) -> AnyReturning:
+def by_reference[AnyReturning: Returning](
+    command: AnyReturning, context: Context | None
+) -> AnyReturning:
     """Shrink a large Raft command by leaving out the content of messages that every replica already
     stores. Each replica reads those messages from its own database instead. Messages that may still
     change keep their content."""
@@ -77,7 +77,9 @@ def referred(command: Returning, context: Context, rows: Rows) -> Iterator[Store
             raise RowsGone(f"The database lacks message {message.seq}.")
 
 
-def with_messages(command: AnyReturning, messages: Sequence[StoredMessage]) -> AnyReturning:
+def with_messages[AnyReturning: Returning](
+    command: AnyReturning, messages: Sequence[StoredMessage]
+) -> AnyReturning:
     """Return a copy of `command` that carries `messages` instead of its own.
 
     This is used to keep the Raft log small. Messages that are already stored are logged without

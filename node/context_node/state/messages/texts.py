@@ -126,7 +126,7 @@ def message_text(body: bytes) -> str:
             # A model may search too, so a raw output that it must not get is not indexed.
             for passage in passages([*map(with_model_output, parts)]):
                 lines += _searched(passage)
-    except (msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError):
+    except msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError:
         pass  # A flush must not fail because of one message.
     text = "\n".join(filter(None, lines))
     if len(text) >= ENCODED_CHARS_MIN and _ENCODED_RUN in text.encode().translate(_CLASSES):
@@ -255,7 +255,7 @@ def _unescaped(text: str, depth: int) -> str:
         return text
     try:
         return _flat(_decode_json(text), depth + 1)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text.replace("\\n", " ")  # It may be JSON that was cut short.
 
 

@@ -8,7 +8,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from math import log, sqrt
-from typing import Final, TypeVar
+from typing import Final
 
 from context_node.state.shard.branches import Branch
 
@@ -46,8 +46,6 @@ REAL_CLOSENESS: Final = 0.4
 """A message from one of the user's other chats counts as relevant to a question, even without
 matching words, if its embedding similarity is at least this high."""
 
-Key = TypeVar("Key")
-
 
 def word_weight(messages: int, matching: float) -> float:
     """Return the positive weight of a word that occurs in `matching` out of `messages` messages.
@@ -63,7 +61,7 @@ def best(scores: Mapping[int, float], count: int) -> list[tuple[int, float]]:
     return [(seq, scores[seq]) for seq in ordered[:count]]
 
 
-def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:
+def bm25[Key](weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, float]:
     """Return the BM25 search score of each message (Robertson and Zaragoza, 2009, section 3.4).
 
     For each message, `weights` gives the total weight of the query words that it contains, and
@@ -77,7 +75,7 @@ def bm25(weights: Mapping[Key, float], sizes: Mapping[Key, int]) -> dict[Key, fl
     return {key: weights[key] * (K1 + 1) / (base + per_word * size) for key, size in known}
 
 
-def with_meanings(
+def with_meanings[Key](
     scores: Mapping[Key, float],
     closeness: Mapping[Key, float],
     messages: int,

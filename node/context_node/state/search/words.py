@@ -204,7 +204,7 @@ def _arabic_stem(word: re.Match[str]) -> str:
 
 def _pairs(found: re.Match[str]) -> str:
     run = found[0]
-    words = [*map(add, run, run[1:]), *SINGLE.findall(run)]
+    words = [*map(add, run, run[1:], strict=False), *SINGLE.findall(run)]
     return f" {' '.join(words)} "
 
 

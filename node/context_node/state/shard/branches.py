@@ -85,7 +85,7 @@ class Branch:
         it in this branch."""
         return self.before(seq, count) + self.after(seq - 1, count + 1)
 
-    def shared_seq(self, other: "Branch") -> int:
+    def shared_seq(self, other: Branch) -> int:
         """Return the seq of the last message before two branches of a chat diverge, or 0 if they
         share none. A chat branches when a message is edited or an answer is regenerated."""
         shared = 0
@@ -208,14 +208,14 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
                 under.ranges.append((first, last))
         return under.head
 
-    def with_message(self, seq: int) -> "Tree":
+    def with_message(self, seq: int) -> Tree:
         """Return this tree with message `seq` added to the end of the active branch. A chat's
         messages form a tree because editing or regenerating one starts a new branch."""
         if self.head is None:
             return self
         return replace(self, parents=(*self.parents, (seq, self.head)), head=None)
 
-    def switched(self, head: int, last_seq: int, version: int) -> "Tree":
+    def switched(self, head: int, last_seq: int, version: int) -> Tree:
         """Return a copy of this tree, switched to the branch that ends at message `head`.
 
         A chat's messages form a tree because editing or regenerating one starts a new branch.
@@ -229,7 +229,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             self.parents, new_head, version, tuple(left[-LEFT_MAX:]), self.pins, self.omitted
         )
 
-    def up_to(self, last_seq: int, head: int, version: int) -> "Tree":
+    def up_to(self, last_seq: int, head: int, version: int) -> Tree:
         """Return the chat's tree of messages as it was at an earlier `version` of the chat. The
         tree branches wherever a message was edited or regenerated.
 

@@ -7,7 +7,7 @@ replayed from that index, so no write is lost or repeated.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.results import CommandResult
@@ -28,8 +28,6 @@ from context_node.state.shard.file_state import FileChanges
 from context_node.state.shard.ledger import Charge
 from context_node.state.shard.loads import RowBatch
 from context_windows.window.ranges import Range
-
-Row = TypeVar("Row")
 
 PURGE_BYTES = 8 << 10
 """An estimate of the bytes that the database writes to permanently delete one context. It is used
@@ -259,7 +257,7 @@ class Changes:
         self.pending_bytes += PURGE_BYTES + len(own.instructions) + len(own.tools)
 
 
-def _remove_last(rows: list[Row], row: Row) -> bool:
+def _remove_last[Row](rows: list[Row], row: Row) -> bool:
     """Remove the last occurrence of `row` from the list, and return whether there was one."""
     for position in reversed(range(len(rows))):
         if rows[position] == row:

@@ -283,7 +283,7 @@ class ClusterState(msgspec.Struct, array_like=True):
         return _encode(self) if self.nodes or self.last_backup else b""
 
     @staticmethod
-    def decode(data: bytes) -> "ClusterState":
+    def decode(data: bytes) -> ClusterState:
         """Decode the cluster's state from its stored bytes. Empty bytes give the initial state."""
         return msgspec.msgpack.decode(data, type=ClusterState) if data else ClusterState()
 

@@ -359,7 +359,7 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """The newest instructions and tools of its turns, and those that a takeover may need."""
     had_passages: bool = False
 
-    def copy(self) -> "ContextMeta":
+    def copy(self) -> ContextMeta:
         """Return a copy that shares no mutable state with the original."""
         groups = "history", "window", "keys", "archive", "rows"
         opened = [replace(each) for each in self.opened]

@@ -52,7 +52,7 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
     has_others: bool = False
     """Whether this chat may contain text copied from other chats, such as search results."""
 
-    def with_message(self, seq: int, body: bytes) -> "DerivedMessages":
+    def with_message(self, seq: int, body: bytes) -> DerivedMessages:
         first, *rest = merged([*self.ranges, (seq, seq)])
         if len(rest) >= RANGES_MAX:
             first = first[0], rest.pop(0)[1]

@@ -58,7 +58,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         It is 0 if the chat has not been cleared."""
         return self.cleared[-1].last if self.cleared else 0
 
-    def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> "Hiding":
+    def with_hidden(self, ranges: Sequence[Range], version: int, newest_seq: int = 0) -> Hiding:
         new = [Hidden(*each, version, newest_seq) for each in without(ranges, spans(self.hidden))]
         hidden = [*self.hidden, *new]
         # Adjacent messages that one request hides share a range, since ranges are limited.
@@ -86,11 +86,11 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
         together = spans(each for each in self.hidden if each.version in versions)
         return without(ranges, without(ranges, together))
 
-    def with_shown(self, ranges: Sequence[Range], version: int) -> "Hiding":
+    def with_shown(self, ranges: Sequence[Range], version: int) -> Hiding:
         hidden, undone = self._without(self.hidden, ranges, version)
         return replace(self, hidden=hidden, undone=undone)
 
-    def with_cleared(self, seq: int, version: int, newest_seq: int) -> "Hiding":
+    def with_cleared(self, seq: int, version: int, newest_seq: int) -> Hiding:
         """Return a copy that hides all messages up to `seq` from the model, as when a user clears
         the chat. `seq` replaces any previous cutoff, even a higher one.
 
@@ -121,7 +121,7 @@ class Hiding(msgspec.Struct, frozen=True, array_like=True):
                 undone.append((each.version, version - 1))
         return tuple(kept), tuple(merged(undone)[-UNDONE_MAX:])
 
-    def up_to(self, last_seq: int, version: int) -> "Hiding":
+    def up_to(self, last_seq: int, version: int) -> Hiding:
         """Return the hidden messages for a copy of the chat that ends at message `last_seq`.
 
         No seq in the result exceeds `last_seq`, and no version number exceeds `version`.

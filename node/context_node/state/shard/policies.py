@@ -100,7 +100,7 @@ def strategy_or_default(name: str, config: bytes) -> Strategy:
     strategy if this release cannot parse them."""
     try:
         return parse_strategy(name, msgspec.json.decode(config))
-    except (InvalidPolicy, msgspec.DecodeError):
+    except InvalidPolicy, msgspec.DecodeError:
         return DEFAULT_STRATEGY
 
 

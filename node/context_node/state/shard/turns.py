@@ -59,7 +59,7 @@ class Question(msgspec.Struct, frozen=True, gc=False, array_like=True):
     have the same. Empty below feature level 6."""
 
     @property
-    def bare(self) -> "Question":
+    def bare(self) -> Question:
         return Question(self.seq, self.id)
 
 
@@ -163,7 +163,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How often its model was asked again after a refusal."""
     trial: Trial | None = None
 
-    def after(self, action: Action) -> "Turn":
+    def after(self, action: Action) -> Turn:
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
         if (state := TRANSITIONS.get((self.state, action))) is None:
             raise turn_ended(self.state)
@@ -172,11 +172,11 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
             lost = (*lost, self.token)[-LOST_TOKENS_MAX:]
         return replace(self, state=state, lost_tokens=lost)
 
-    def with_writer(self, token: str) -> "Turn":
+    def with_writer(self, token: str) -> Turn:
         """Return a running turn that its present writer has lost."""
         return replace(self.after("abandon").after("resume"), token=token)
 
-    def as_copy(self) -> "Turn":
+    def as_copy(self) -> Turn:
         """Return the record for a restored context. No worker goes on with it unasked."""
         if self.state in ("completed", "length", "stopped"):
             return self.with_callers(())
@@ -196,18 +196,18 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def caller_of(self, batch: Batch) -> Caller | None:
         return next((each for each in self.waiting_callers if each.seq == batch[-1].seq), None)
 
-    def with_callers(self, callers: Iterable[Caller]) -> "Turn":
+    def with_callers(self, callers: Iterable[Caller]) -> Turn:
         """Return the record with those of these `waiting_callers` that end a batch."""
         by_seq = {each.seq: each for each in callers}
         ends = [batch[-1].seq for batch in (*batches_of(self.dropped), *self.batches)]
         kept = tuple(by_seq[seq] for seq in ends if seq in by_seq)
         return replace(self, next_caller=kept[0] if kept else None, later_callers=kept[1:])
 
-    def followed_by(self, waiting: Iterable[Question], old: "Turn") -> "Turn":
+    def followed_by(self, waiting: Iterable[Question], old: Turn) -> Turn:
         """Return the record with questions that go on waiting after the turn `old`."""
         return replace(self, waiting=tuple(waiting)).with_callers(old.waiting_callers)
 
-    def remembering(self, old: "Turn | None") -> "Turn":
+    def remembering(self, old: Turn | None) -> Turn:
         """Return this record with the `asked` calls of the one that it replaces, and its own."""
         earlier = () if old is None else old.asked
         asked = dict.fromkeys([*earlier, *self.asked, *self.undecided])

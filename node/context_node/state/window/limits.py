@@ -37,7 +37,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     margin: int = 0
     """How many tokens the budget may change by before the window has to be rebuilt."""
 
-    def outgrows(self, earlier: "Limits") -> bool:
+    def outgrows(self, earlier: Limits) -> bool:
         """Return whether a window might hold more messages under these limits than under `earlier`.
 
         True if the token budget has clearly grown. Also true if the model or policy has changed,
@@ -45,7 +45,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False, array_like=True):
         """
         return self.checksum != earlier.checksum or self.budget > earlier.budget + earlier.margin
 
-    def match(self, earlier: "Limits") -> bool:
+    def match(self, earlier: Limits) -> bool:
         """Return whether a window built under the `earlier` settings can be reused: the model and
         policy are the same, and the budget is nearly the same."""
         return not self.outgrows(earlier) and self.budget >= earlier.budget - earlier.margin

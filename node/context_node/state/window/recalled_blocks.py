@@ -87,7 +87,7 @@ class Quote(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """When the message that recall found was originally stored, as an RFC 3339 timestamp."""
 
     @property
-    def place(self) -> "Place":
+    def place(self) -> Place:
         return self.source, self.seq
 
 

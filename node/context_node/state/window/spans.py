@@ -54,7 +54,7 @@ class Spans(msgspec.Struct, eq=False):
     last_seq: int
 
     @classmethod
-    def of(cls, items: Sequence[Item], links: Links, last_seq: int) -> "Spans":
+    def of(cls, items: Sequence[Item], links: Links, last_seq: int) -> Spans:
         """Find the groups of messages in a window that a summary must not split, such as a tool
         call and its result."""
         spans = []

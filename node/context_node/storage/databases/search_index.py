@@ -173,7 +173,7 @@ class _Block(NamedTuple):
     """The posting lists of one block of the search index, concatenated. Each list says which
     messages contain a word. Each byte identifies one message, by its position in the block."""
 
-    def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> "_Block":
+    def changed(self, removed: bytes, added: Sequence[tuple[int, int, bytes]]) -> _Block:
         """Return an updated copy of this block, the part of the search index that covers one range
         of messages.
 

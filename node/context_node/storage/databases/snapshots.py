@@ -59,7 +59,7 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     @staticmethod
-    def decode(data: bytes) -> "Manifest":
+    def decode(data: bytes) -> Manifest:
         """Decode and validate the description of a snapshot. Raises `SnapshotRefused` if it is
         invalid."""
         try:

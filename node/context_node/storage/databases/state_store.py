@@ -491,7 +491,7 @@ class StateStore:
             return job(connection)
 
     @contextmanager
-    def reader(self) -> Iterator["StateStore"]:
+    def reader(self) -> Iterator[StateStore]:
         """Yield a copy of this object with its own SQLite connection, so that another thread can
         read the database."""
         with self._worker_connection("read", poisons=False) as connection:

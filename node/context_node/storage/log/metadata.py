@@ -192,7 +192,7 @@ def _first_commit(
     if database.execute("SELECT count(*) FROM sqlite_schema WHERE name='meta'").get == 0:
         database.execute(SCHEMA)
         note_format(database, LOG_SCRIPTS)
-        new = {
+        new: dict[str, apsw.SQLiteValue] = {
             "store_uuid": identity_if_new.store_uuid,
             "cluster_id": identity_if_new.cluster_id,
             "created_ms": identity_if_new.created_ms,

@@ -4,7 +4,7 @@
 //! returns `ReplicaPanicked`. Groups share no state, so the others are not affected.
 
 use std::cell::RefCell;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -17,7 +17,7 @@ use super::memory_log::Truncated;
 use super::ready::{self, Ready};
 use super::record;
 use super::replica::{Replica, Start};
-use super::status::{read_status, Status};
+use super::status::{Status, read_status};
 
 thread_local! {
     static PANIC: RefCell<String> = const { RefCell::new(String::new()) };

@@ -12,7 +12,7 @@ use raft::eraftpb::{
 };
 
 use super::failure::{Failure, Outcome};
-use super::protobuf_guard::{refuse_groups, CONF_CHANGE, LEAF};
+use super::protobuf_guard::{CONF_CHANGE, LEAF, refuse_groups};
 
 fn sorted(ids: &[u64]) -> Vec<u64> {
     ids.iter()

@@ -129,10 +129,10 @@ impl MemoryLog {
 
     /// Offers `snapshot` to followers that are too far behind. `None` withdraws the offer.
     pub fn offer(&mut self, snapshot: Option<Snapshot>) {
-        if let Some(offered) = &snapshot {
-            if offered.get_metadata().index >= self.wanted.load(Ordering::Relaxed) {
-                self.wanted.store(0, Ordering::Relaxed);
-            }
+        if let Some(offered) = &snapshot
+            && offered.get_metadata().index >= self.wanted.load(Ordering::Relaxed)
+        {
+            self.wanted.store(0, Ordering::Relaxed);
         }
         self.offered = snapshot;
     }

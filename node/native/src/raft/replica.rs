@@ -19,7 +19,7 @@ use raft::eraftpb::{
     ConfChangeType, ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 use raft::{Config, RawNode, ReadState, SnapshotStatus, SoftState, StateRole};
-use slog::{o, Discard, Logger};
+use slog::{Discard, Logger, o};
 
 use super::failure::{Failure, Outcome};
 use super::members;
@@ -542,7 +542,7 @@ impl Replica {
             None => {
                 return invalid(format!(
                     "entry {index} is no committed change that waits to be applied"
-                ))
+                ));
             }
         }
         let entry = self.node.store().entry(index);

@@ -7,7 +7,7 @@ use super::ready::role_number;
 use super::replica::Replica;
 
 /// A leader's knowledge of one replica; see `_native.pyi`.
-#[pyclass(frozen, get_all, skip_from_py_object, module = "context_node._native")]
+#[pyclass(frozen, get_all, module = "context_node._native")]
 #[derive(Clone)]
 pub struct Progress {
     pub replica_id: u64,

@@ -10,7 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use super::members;
-use super::protobuf_guard::{refuse_groups, MESSAGE};
+use super::protobuf_guard::{MESSAGE, refuse_groups};
 
 /// Terms and indexes are below this, so that additions cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;

@@ -13,11 +13,11 @@ use std::collections::VecDeque;
 use std::io::{Error, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{channel, Sender};
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use libsqlite3_sys::{sqlite3_file, SQLITE_SYNC_NORMAL};
+use libsqlite3_sys::{SQLITE_SYNC_NORMAL, sqlite3_file};
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 
@@ -30,20 +30,22 @@ type Outcome = (i32, i32);
 /// # Safety
 /// `address` is that of a `sqlite3_file` that stays open until this function returns.
 unsafe fn sync_at(address: usize) -> Outcome {
-    let file = address as *mut sqlite3_file;
-    let methods = (*file).pMethods;
-    if methods.is_null() {
-        return (1, NO_REASON);
-    }
-    match (*methods).xSync {
-        None => (1, NO_REASON),
-        Some(sync) => match sync(file, SQLITE_SYNC_NORMAL) {
-            0 => (0, 0),
-            code => (
-                code,
-                Error::last_os_error().raw_os_error().unwrap_or(NO_REASON),
-            ),
-        },
+    unsafe {
+        let file = address as *mut sqlite3_file;
+        let methods = (*file).pMethods;
+        if methods.is_null() {
+            return (1, NO_REASON);
+        }
+        match (*methods).xSync {
+            None => (1, NO_REASON),
+            Some(sync) => match sync(file, SQLITE_SYNC_NORMAL) {
+                0 => (0, 0),
+                code => (
+                    code,
+                    Error::last_os_error().raw_os_error().unwrap_or(NO_REASON),
+                ),
+            },
+        }
     }
 }
 
@@ -57,7 +59,7 @@ fn failure((code, number): Outcome) -> Option<PyErr> {
 }
 
 fn checked(file: usize) -> PyResult<usize> {
-    if file == 0 || file % std::mem::align_of::<sqlite3_file>() != 0 {
+    if file == 0 || !file.is_multiple_of(std::mem::align_of::<sqlite3_file>()) {
         return Err(PyValueError::new_err("this is no address of an open file"));
     }
     Ok(file)

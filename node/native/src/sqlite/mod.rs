@@ -5,7 +5,7 @@ mod page_checksums;
 
 use pyo3::prelude::*;
 
-use file_sync::{sync_file, FileSync};
+use file_sync::{FileSync, sync_file};
 use page_checksums::{check_pages, register_checksum_vfs};
 
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {

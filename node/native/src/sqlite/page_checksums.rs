@@ -11,7 +11,7 @@
 //! promises, and calls those of a file only for a `File` that `open` has filled.
 
 use std::collections::HashMap;
-use std::ffi::{c_char, c_int, c_void, CStr, CString};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::mem::size_of;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::{ptr, slice};
@@ -66,9 +66,9 @@ macro_rules! base {
 /// A method that the shim leaves unchanged.
 macro_rules! forward {
     ($method:ident($($name:ident: $kind:ty),*) $(-> $result:ty)?) => {{
-        unsafe extern "C" fn call(file: *mut sqlite3_file $(, $name: $kind)*) $(-> $result)? {
+        unsafe extern "C" fn call(file: *mut sqlite3_file $(, $name: $kind)*) $(-> $result)? { unsafe {
             base!(file, $method $(, $name)*)
-        }
+        }}
         Some(call)
     }};
 }
@@ -102,15 +102,17 @@ static METHODS_WITHOUT_SHARED_MEMORY: sqlite3_io_methods = sqlite3_io_methods {
 };
 
 /// The entry point as a SQLite extension. It gives this library the functions of apsw's SQLite.
-#[no_mangle]
+#[unsafe(no_mangle)]
 unsafe extern "C" fn sqlite3_extension_init(
     _connection: *mut sqlite3,
     _error: *mut *mut c_char,
     api: *mut sqlite3_api_routines,
 ) -> c_int {
-    match rusqlite_extension_init2(api) {
-        Ok(()) => SQLITE_OK_LOAD_PERMANENTLY,
-        Err(_) => SQLITE_ERROR,
+    unsafe {
+        match rusqlite_extension_init2(api) {
+            Ok(()) => SQLITE_OK_LOAD_PERMANENTLY,
+            Err(_) => SQLITE_ERROR,
+        }
     }
 }
 
@@ -163,45 +165,49 @@ unsafe extern "C" fn open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    let Vfs { base, wals, .. } = &*vfs.cast::<Vfs>();
-    let open_base = (**base).xOpen.expect("xOpen");
-    if flags & (SQLITE_OPEN_MAIN_DB | SQLITE_OPEN_WAL) == 0 {
-        return open_base(*base, path, file, flags, out_flags);
+    unsafe {
+        let Vfs { base, wals, .. } = &*vfs.cast::<Vfs>();
+        let open_base = (**base).xOpen.expect("xOpen");
+        if flags & (SQLITE_OPEN_MAIN_DB | SQLITE_OPEN_WAL) == 0 {
+            return open_base(*base, path, file, flags, out_flags);
+        }
+        let inner = file.cast::<File>().add(1).cast::<sqlite3_file>();
+        (*file).pMethods = ptr::null();
+        let code = open_base(*base, path, inner, flags, out_flags);
+        if code != SQLITE_OK {
+            return code;
+        }
+        let frames = (flags & SQLITE_OPEN_WAL != 0).then(|| {
+            let mut wals = locked(wals);
+            wals.retain(|_, frames| frames.strong_count() > 0);
+            let known = wals.entry(CStr::from_ptr(path).into()).or_default();
+            let frames = known.upgrade().unwrap_or_default();
+            *known = Arc::downgrade(&frames);
+            frames
+        });
+        let methods = (*inner).pMethods;
+        let this = sqlite3_file {
+            pMethods: if (*methods).iVersion >= 2 && (*methods).xShmMap.is_some() {
+                &METHODS
+            } else {
+                &METHODS_WITHOUT_SHARED_MEMORY
+            },
+        };
+        file.cast::<File>().write(File { this, frames });
+        SQLITE_OK
     }
-    let inner = file.cast::<File>().add(1).cast::<sqlite3_file>();
-    (*file).pMethods = ptr::null();
-    let code = open_base(*base, path, inner, flags, out_flags);
-    if code != SQLITE_OK {
-        return code;
-    }
-    let frames = (flags & SQLITE_OPEN_WAL != 0).then(|| {
-        let mut wals = locked(wals);
-        wals.retain(|_, frames| frames.strong_count() > 0);
-        let known = wals.entry(CStr::from_ptr(path).into()).or_default();
-        let frames = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&frames);
-        frames
-    });
-    let methods = (*inner).pMethods;
-    let this = sqlite3_file {
-        pMethods: if (*methods).iVersion >= 2 && (*methods).xShmMap.is_some() {
-            &METHODS
-        } else {
-            &METHODS_WITHOUT_SHARED_MEMORY
-        },
-    };
-    file.cast::<File>().write(File { this, frames });
-    SQLITE_OK
 }
 
 unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
-    (*file.cast::<File>()).frames = None;
-    base!(file, xClose)
+    unsafe {
+        (*file.cast::<File>()).frames = None;
+        base!(file, xClose)
+    }
 }
 
 /// Makes SQLite read whole pages, also of long rows.
 unsafe extern "C" fn device_characteristics(file: *mut sqlite3_file) -> c_int {
-    base!(file, xDeviceCharacteristics) & !SQLITE_IOCAP_SUBPAGE_READ
+    unsafe { base!(file, xDeviceCharacteristics) & !SQLITE_IOCAP_SUBPAGE_READ }
 }
 
 unsafe extern "C" fn read(
@@ -210,32 +216,30 @@ unsafe extern "C" fn read(
     size: c_int,
     offset: i64,
 ) -> c_int {
-    let code = base!(file, xRead, buffer, size, offset);
-    // A short read is filled with zeros, and then fails the check.
-    if code != SQLITE_OK && code != SQLITE_IOERR_SHORT_READ {
-        return code;
-    }
-    let bytes = slice::from_raw_parts(buffer.cast::<u8>(), size as usize);
-    let is_intact = match (&(*file.cast::<File>()).frames, bytes.len()) {
-        // The header is read again, as a part of the first page.
-        (None, ..=DATABASE_HEADER) => true,
-        (None, PAGE) => bytes[CONTENT..] == page_checksum(bytes, offset),
-        (None, _) => false,
-        // A frame that this process has not written is first read by recovery, which checks it.
-        (Some(frames), size @ (PAGE | FRAME)) => {
-            let header = size - PAGE;
-            let found = crc32fast::hash(&bytes[header..]);
-            found
-                == *locked(frames)
-                    .entry(offset + header as i64)
-                    .or_insert(found)
+    unsafe {
+        let code = base!(file, xRead, buffer, size, offset);
+        // A short read is filled with zeros, and then fails the check.
+        if code != SQLITE_OK && code != SQLITE_IOERR_SHORT_READ {
+            return code;
         }
-        (Some(_), _) => true,
-    };
-    if is_intact {
-        code
-    } else {
-        SQLITE_IOERR_DATA
+        let bytes = slice::from_raw_parts(buffer.cast::<u8>(), size as usize);
+        let is_intact = match (&(*file.cast::<File>()).frames, bytes.len()) {
+            // The header is read again, as a part of the first page.
+            (None, ..=DATABASE_HEADER) => true,
+            (None, PAGE) => bytes[CONTENT..] == page_checksum(bytes, offset),
+            (None, _) => false,
+            // A frame that this process has not written is first read by recovery, which checks it.
+            (Some(frames), size @ (PAGE | FRAME)) => {
+                let header = size - PAGE;
+                let found = crc32fast::hash(&bytes[header..]);
+                found
+                    == *locked(frames)
+                        .entry(offset + header as i64)
+                        .or_insert(found)
+            }
+            (Some(_), _) => true,
+        };
+        if is_intact { code } else { SQLITE_IOERR_DATA }
     }
 }
 
@@ -245,21 +249,23 @@ unsafe extern "C" fn write(
     size: c_int,
     offset: i64,
 ) -> c_int {
-    let bytes = slice::from_raw_parts(buffer.cast::<u8>(), size as usize);
-    if let Some(frames) = &(*file.cast::<File>()).frames {
-        if (offset - WAL_HEADER) % FRAME as i64 == FRAME_HEADER as i64 {
-            locked(frames).insert(offset, crc32fast::hash(bytes));
+    unsafe {
+        let bytes = slice::from_raw_parts(buffer.cast::<u8>(), size as usize);
+        if let Some(frames) = &(*file.cast::<File>()).frames {
+            if (offset - WAL_HEADER) % FRAME as i64 == FRAME_HEADER as i64 {
+                locked(frames).insert(offset, crc32fast::hash(bytes));
+            }
+            return base!(file, xWrite, buffer, size, offset);
         }
-        return base!(file, xWrite, buffer, size, offset);
+        let Ok(mut page) = <[u8; PAGE]>::try_from(bytes) else {
+            return SQLITE_IOERR_WRITE;
+        };
+        if offset == 0 && usize::from(page[RESERVED_BYTES_AT]) != PAGE - CONTENT {
+            return SQLITE_IOERR_WRITE; // the checksum would overwrite data
+        }
+        page[CONTENT..].copy_from_slice(&page_checksum(bytes, offset));
+        base!(file, xWrite, page.as_ptr().cast(), size, offset)
     }
-    let Ok(mut page) = <[u8; PAGE]>::try_from(bytes) else {
-        return SQLITE_IOERR_WRITE;
-    };
-    if offset == 0 && usize::from(page[RESERVED_BYTES_AT]) != PAGE - CONTENT {
-        return SQLITE_IOERR_WRITE; // the checksum would overwrite data
-    }
-    page[CONTENT..].copy_from_slice(&page_checksum(bytes, offset));
-    base!(file, xWrite, page.as_ptr().cast(), size, offset)
 }
 
 /// The page's number is the seed, so a page of zeros and a page at the wrong offset fail too.

@@ -73,7 +73,7 @@ def error_texts(errors: list[Any]) -> list[str]:
 
 def tag_values(tag: str | None, member: Any) -> list[Any]:
     """The values that `tag` may have in a member of a union; None where it may be missing."""
-    from typing_extensions import get_type_hints
+    from typing import get_type_hints
 
     if tag is None:
         return [None]

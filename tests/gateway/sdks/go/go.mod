@@ -1,6 +1,6 @@
 module longchat
 
-go 1.26.8
+go 1.27.0
 
 require github.com/openai/openai-go/v3 v3.105.0
 

@@ -387,7 +387,7 @@ def _copy_rows(source: apsw.Connection, target: apsw.Connection, table: str, whe
         row: tuple[Any, ...]
         for row in source.execute(f"SELECT * FROM {table} WHERE {where}"):
             target.execute(f"INSERT INTO {table} VALUES({','.join('?' * len(row))})", row)
-    except (apsw.CorruptError, apsw.IOError):
+    except apsw.CorruptError, apsw.IOError:
         return False
     return True
 
