@@ -54,8 +54,6 @@ class Release:
         """Unpack the data directory `data`, the destination `backup`, or `cluster`, which has the
         data directories of three nodes and their `reads.json`."""
         with tarfile.open(self.folder / f"{name}.tar.xz") as packed:
-            # Python has filters since 3.11.4, and warns since 3.12 if none is set.
-            packed.extraction_filter = getattr(tarfile, "data_filter", None)
             packed.extractall(parent)
         return parent / name
 
