@@ -104,6 +104,13 @@ def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> Non
     assert (app.tool_runs(), app.times_sent("A is in Oslo.")) == (["track A"], 1)
 
 
+def test_a_tools_exception_reaches_no_page(app: App, chat: Context) -> None:
+    response = post(app, chat, "Where?", calling("broken"), DONE)
+
+    assert app.tool_runs() == ["track broken"]
+    assert "hunter2" not in response + str(read_page(chat))
+
+
 def stop_in_tool(app: App, chat: Context, message: Any, *script: Answer) -> None:
     """Stop an answer in a slow tool, and let that go on once the page has got the stop."""
     with ThreadPoolExecutor(1) as pool:

@@ -29,6 +29,7 @@ async function work(name, order) {
 
 async function track({ order }) {
   await work("track", order);
+  if (order === "broken") throw new Error("The password is hunter2.");
   return `${order} is in Oslo.`;
 }
 
