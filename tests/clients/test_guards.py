@@ -7,7 +7,7 @@ import threading
 import httpx
 import pytest
 
-from contextstore import Passage, Rejected, Withdrawn
+from contextstore import InvalidRequest, Passage, Rejected, Withdrawn
 from support.nodes.processes import run_command
 from support.requests.scripts import Model, Refused, call, question, seen_in, steps_of
 
@@ -281,11 +281,14 @@ def test_no_model_reads_a_withdrawn_answer_after_an_export_and_an_import(
     assert "Rude" not in httpx.get(f"{node.url}/v1/contexts/{copy.id}/ui/messages").text
 
 
-def test_unhide_gives_a_withdrawn_answer_back_to_the_model_but_not_to_the_page(chat, node):
-    chat.respond(question(1), Model("Rude answer.")).result()
-    chat.withdraw(2, "No.")
+def test_unhide_gives_nothing_withdrawn_back_to_the_model(chat):
+    paid(chat)
+    seqs = [each["seq"] for each in chat.history()]
+    chat.withdraw(1, "No.")
 
-    chat.unhide(2)
+    for name in *seqs, "q1":
+        with pytest.raises(InvalidRequest, match="was withdrawn"):
+            chat.unhide(name)
 
-    assert "Rude" in next_request(chat, question(2))
-    assert "Rude" not in httpx.get(f"{node.url}/v1/contexts/{chat.id}/ui/messages").text
+    request = next_request(chat, question(2))
+    assert [request.count(each) for each in ("Question 1", "Rude", "Receipt 7")] == [0, 0, 1]

@@ -21,6 +21,7 @@ from context_node.cluster.replication.local_history import patched_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.calibration import reported_extra
 from context_node.service.contexts.settings import ContextSettings
+from context_node.service.history import with_patches
 from context_node.service.lookups import (
     describe_context,
     find_context,
@@ -77,7 +78,7 @@ from context_node.state.shard.context import (
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
 from context_node.state.window.stored_items import recent_info
-from context_windows.messages.audience import is_for_model
+from context_windows.messages.audience import WITHDRAWN, is_for_model
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import SENT_ROLES
 from context_windows.window.extents import held_ranges
@@ -284,7 +285,7 @@ class Writes(Operations):
         `hidden=False`, show them again.
 
         Raises `Unprocessable` if the context has too many separate ranges of hidden messages
-        (`RANGES_MAX`), or if no model knows the role of a message to show. May also raise
+        (`RANGES_MAX`), or if a message to show is withdrawn or not for a model. May also raise
         `MessageNotFound`, `ContextTombstoned` or `ArchiveUnavailable`.
         """
 
@@ -300,7 +301,11 @@ class Writes(Operations):
                         f"Message {seq} has the role {role!r}, which no model knows, so it stays"
                         " hidden. Append its text with another role instead."
                     )
-                if not is_for_model(role, msgspec.json.decode(row.body)["metadata"]):
+                ((_, body),) = with_patches(replica, context, [(seq, row.body)])
+                metadata = msgspec.json.decode(body)["metadata"]
+                if type(metadata.get(WITHDRAWN)) is str:
+                    raise Unprocessable(f"Message {seq} was withdrawn, so it stays hidden.")
+                if not is_for_model(role, metadata):
                     raise Unprocessable(f"Message {seq} is not for the model, so it stays hidden.")
                 return old.with_shown(old.hidden_with(seq, ranges), meta.version + 1)
             if (new := old.with_hidden(ranges, meta.version + 1, meta.last_seq)) != old:
