@@ -171,6 +171,16 @@ def test_an_answer_does_not_bring_back_a_purged_context(store: Store, settings: 
         chat.info()
 
 
+def test_an_answer_without_a_window_does_not_bring_back_an_erased_context(store: Store) -> None:
+    chat = store.context("erased-without-window")
+    chat.append(QUESTION)
+    store.erase(chat.id)
+
+    with pytest.raises(contextstore.NotFound):
+        chat.append(ANSWER)
+    assert store.context(chat.id).append(ANSWER).seq == 1, "A chat may begin with a greeting."
+
+
 @pytest.mark.parametrize("way", ["fork", "update"])
 def test_a_context_that_is_created_again_gets_its_settings_again(store: Store, way: str) -> None:
     id = f"again-by-{way}"

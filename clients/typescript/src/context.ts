@@ -175,8 +175,8 @@ export class Context {
   readonly path: string;
   private settings: Record<string, unknown>;
   private hash: string | undefined;
-  /** Whether this object has returned a window, so that an append may be a model's answer. */
-  private hasRead = false;
+  /** Whether this object has returned a window or appended, so that a missing chat was erased. */
+  private hasExisted = false;
   private withinMs: number | undefined;
 
   /** @internal */
@@ -267,7 +267,7 @@ export class Context {
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
     // An answer must not bring back a context that was purged while the model wrote it.
     const mayCreate = create ?? !window;
-    const isInDoubt = mayCreate && !create && (this.hasRead || "usage" in found.at(-1)!);
+    const isInDoubt = mayCreate && !create && (this.hasExisted || "usage" in found.at(-1)!);
     const request = {
       query: {
         create: mayCreate || undefined,
@@ -286,7 +286,9 @@ export class Context {
       },
       key,
     };
-    return read(await this.postWithSettings("/messages", request, asked !== undefined));
+    const response = await this.postWithSettings("/messages", request, asked !== undefined);
+    this.hasExisted = true;
+    return read(response);
   }
 
   /**
@@ -394,7 +396,7 @@ export class Context {
   }
 
   private warned<F extends Format>(window: Window<F>): Window<F> {
-    this.hasRead = true;
+    this.hasExisted = true;
     window.warnings?.forEach(warnOnce);
     if (window.over_budget) {
       const { used_tokens, token_budget, over_budget_reason } = window;
@@ -873,7 +875,7 @@ export class Context {
       // One that does not exist is deleted already.
       if (!isMissing(error) || this.checked?.role === "visitor") throw error;
     }
-    this.hasRead = false;
+    this.hasExisted = false;
     this.shared.windows.forget(this.id);
   }
 

@@ -76,6 +76,14 @@ test("an update replaces the settings of its object", async () => {
   }
 });
 
+test("an answer does not bring back a chat to which its handle has only appended", async () => {
+  const chat = newChat();
+  await chat.append(QUESTION);
+  await store.context(chat.id).delete({ purge: true });
+
+  await assert.rejects(chat.append(ANSWER), NotFound);
+});
+
 test("an answer does not bring back an erased chat, also without its window", async () => {
   const response = { choices: [{ message: ANSWER }], usage: { prompt_tokens: 9 } };
   for (const settings of [{}, GERMAN, ENGLISH]) {

@@ -169,9 +169,9 @@ class ContextCalls:
         self._windows = windows
         self.checked: Checked | None = None
         """The user for whom the node checks every request. None for the app itself."""
-        self._has_read = False
-        """Whether the app has read a window through this object, which proves that the chat
-        existed.
+        self._has_existed = False
+        """Whether the app has read a window or appended through this object, which proves that the
+        chat existed.
 
         If the chat is missing later, it must have been erased, and appending the model's answer
         must not recreate it.
@@ -256,7 +256,7 @@ class ContextCalls:
         # An answer must not bring back a context that was purged while the model wrote it.
         may_create = window is None if create is None else create
         # The messages may be a model's answer. The node can tell, so leave the decision to it.
-        is_in_doubt = may_create and not create and (self._has_read or "usage" in found[-1])
+        is_in_doubt = may_create and not create and (self._has_existed or "usage" in found[-1])
         query = {
             "create": "true" if may_create else None,
             "unless_answer": "true" if is_in_doubt else None,
@@ -265,7 +265,9 @@ class ContextCalls:
         }
         body |= _given({**options, "parent": parent, "replaces": replaces})
         send = partial(self.send, "POST", "/messages", query=query, key=key or new_key())
-        return (yield from self._with_settings(send, body, is_needed=read is not None)).json()
+        response = yield from self._with_settings(send, body, is_needed=read is not None)
+        self._has_existed = True
+        return response.json()
 
     def post_turn(
         self,
@@ -351,7 +353,7 @@ class ContextCalls:
         appended: Appended | None = None,
     ) -> Window:
         body = self._windows.complete(read.key(self.path), held, with_bytes(patch, read.format))
-        window, self._has_read = Window(body, appended), True
+        window, self._has_existed = Window(body, appended), True
         for warning in body.get("warnings", ()):
             warn_once(warning)
         if window.over_budget:
@@ -567,7 +569,7 @@ class ContextCalls:
         except NotFound:
             if self.checked is not None and self.checked.role == "visitor":
                 raise
-        self._has_read = False
+        self._has_existed = False
         self._windows.forget(self.path)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
