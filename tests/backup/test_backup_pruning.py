@@ -177,6 +177,27 @@ async def test_b2_prune_deletes_nothing_of_a_backup_that_listings_omit(
     assert await names(destination) == list(hidden)
 
 
+@pytest.mark.parametrize("moment", ["running/", "manifests/"], ids=["at_start", "at_end"])
+async def test_b2_prune_finds_an_unlisted_backup_that_has_run_during_another(
+    node: NodeLife, moment: str
+) -> None:
+    destination, inner = Unreliable(), list[Manifest]()
+    await next_backup(node, destination, "first")
+
+    async def interleave(verb: str, path: str) -> None:
+        if verb == "put" and path.startswith(moment) and "_outer" in path:
+            inner.append(await back_up(node.service, destination, name="inner"))
+
+    destination.before = interleave
+    await back_up(node.service, destination, name="outer")
+    destination.hides = lambda path: "_inner" in path
+
+    for name in "first", "outer":
+        await prune(destination, Retention(), node.clock(), name)
+
+    await check_backup(destination, inner[0])
+
+
 async def test_b2_a_backup_does_not_build_on_one_that_is_being_pruned(node: NodeLife) -> None:
     destination = Unreliable()
     await next_backup(node, destination, "a")

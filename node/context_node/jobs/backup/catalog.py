@@ -5,7 +5,7 @@
     progress/ID.json     lists the data files that an unfinished backup needs so far
     damaged/ID           the problems that `backup verify` found
     objects/ID/RANDOM    a data file, which later backups may reuse
-    latest               the id of the backup that most recently began or finished
+    latest               the ids of the backups that most recently began or finished
     known                the backup ids that the last `backup prune` found
     abandoned            ids of pruned backups whose data files may still be lying around
 
@@ -34,6 +34,8 @@ from context_node.jobs.backup.format import (
 from context_node.jobs.backup.layers import OBJECTS, read_object
 
 LATEST: Final = "latest"
+LATEST_MAX: Final = 16
+"""Maximum number of ids in `latest`. Older backups are named by a manifest or by `known`."""
 KNOWN: Final = "known"
 ABANDONED: Final = "abandoned"
 REQUESTS_MAX: Final = 16
@@ -222,6 +224,13 @@ async def list_entries(destination: Destination, hints: Iterable[str] = ()) -> l
     raise BackupFailed(f"The backups in {destination.url} keep changing; try again.")
 
 
+async def note_latest(destination: Destination, backup_id: str) -> None:
+    """Add a backup to `latest`. The earlier ids stay, because a backup that runs at the same time
+    may be named nowhere else."""
+    others = [one for one in await _ids_in(destination, LATEST) if one != backup_id]
+    await destination.put(LATEST, "\n".join([*others, backup_id][-LATEST_MAX:]).encode())
+
+
 async def checked_entries(destination: Destination) -> list[Entry]:
     """List all backups, oldest first. Raises `BackupDamaged` if the destination has backup data but
     all manifests are lost."""
@@ -381,11 +390,15 @@ async def _check_no_manifest_is_lost(destination: Destination, writers: set[str]
 async def _listed_ids(destination: Destination) -> set[str]:
     ids: set[str] = set()
     for path in (LATEST, KNOWN):
-        ids.update((await destination.get(path) or b"").decode(errors="replace").split())
+        ids.update(await _ids_in(destination, path))
     for folder, suffix in (("running", ""), ("progress", ".json"), ("manifests", ".json")):
         async for file in destination.files(folder):
             ids.add(file.path.partition("/")[2].removesuffix(suffix))
     return ids
+
+
+async def _ids_in(destination: Destination, path: str) -> list[str]:
+    return (await destination.get(path) or b"").decode(errors="replace").split()
 
 
 async def _entry(destination: Destination, backup_id: str) -> Entry | None:

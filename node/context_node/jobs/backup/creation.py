@@ -188,7 +188,7 @@ class Creation:
         # Claim the objects before checking that their backups exist. A concurrent `prune` then
         # either sees the claim or is noticed below.
         await self._write_progress()
-        await self._destination.put(catalog.LATEST, self._manifest.id.encode())
+        await catalog.note_latest(self._destination, self._manifest.id)
         for base in bases:
             path = catalog.manifest_path if base.finished_at_ms else catalog.running_path
             if await self._destination.info(path(base.id)) is None:
@@ -317,7 +317,7 @@ class Creation:
             raise
         # The backup is complete even if this clean-up fails. Pruning it removes any leftovers.
         with suppress(BackupError):
-            await destination.put(catalog.LATEST, manifest.id.encode())
+            await catalog.note_latest(destination, manifest.id)
             await destination.delete(catalog.progress_path(manifest.id))
             await destination.delete(catalog.running_path(manifest.id))
 
