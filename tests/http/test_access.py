@@ -142,6 +142,20 @@ async def test_a_ticket_opens_the_stream_of_one_context_until_it_expires() -> No
         assert await status("c1", ticket) == 401
 
 
+async def test_a_user_gets_neither_ticket_nor_stream_for_a_chat_that_is_not_theirs() -> None:
+    async with http_api() as api:
+
+        async def statuses(user: str) -> tuple[int, int]:
+            made = await api.call("POST", f"/v1/contexts/c1/stream-ticket?user={user}")
+            url = f"{api.server.url}/v1/contexts/c1/stream?user={user}"
+            async with api.session.get(url, headers={"Accept": "text/event-stream"}) as response:
+                return made.status, response.status
+
+        assert await statuses("ada") == (404, 404)
+        await api.call("PUT", "/v1/contexts/c1?user=bob", {})
+        assert [await statuses(user) for user in ("ada", "bob")] == [(404, 404), (201, 200)]
+
+
 async def test_a_browser_opens_a_lost_stream_again_after_its_ticket_has_expired() -> None:
     """`EventSource` has only the old URL and the id of the last event."""
     now = [1000.0]
