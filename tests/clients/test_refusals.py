@@ -71,6 +71,21 @@ def test_h11_an_ask_that_has_run_tools_unseen_is_not_called_again(store, has_run
     assert (answer.token_budget, len(model.windows)) == (3_000, 1 if has_run_a_tool else 2)
 
 
+@pytest.mark.parametrize("how", ["finish_reason", "exception"])
+@pytest.mark.parametrize("runs_tools", [False, True])
+def test_h11_an_ask_that_may_have_run_the_windows_tools_is_not_called_again(store, how, runs_tools):
+    tools = [{"type": "function", "function": {"name": "pay", "parameters": {"type": "object"}}}]
+    chat = store.context(f"offered-{how}-{runs_tools}", tools=tools)
+    choice = {"message": {"role": "assistant", "content": None}, "finish_reason": "content_filter"}
+    refusal = {"choices": [choice]} if how == "finish_reason" else Refused("content_filter")
+    options = {"run_tool": print} if runs_tools else {}
+    chat.respond(question(1), Model(refusal), **options).result()
+
+    chat.respond(question(2), model := Model(refusal), **options).result()
+
+    assert len(model.windows) == (2 if runs_tools else 1)
+
+
 def test_h11_a_framework_that_has_yielded_a_call_is_not_run_again(store):
     chat, runs = filled(store.context("framework", budget=20_000)), []
 

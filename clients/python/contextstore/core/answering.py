@@ -195,9 +195,11 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     """Returns False if the provider has refused the window, and the node has another one."""
     turn, runs_tools = job.turn, job.run_tool is not None
     window = yield turn.window(job.read)
-    if turn.guarded and not runs_tools and window.body.keys() & {"tools", "toolConfig"}:
+    has_own_tools = not runs_tools and bool(window.body.keys() & {"tools", "toolConfig"})
+    if turn.guarded and has_own_tools:
         raise TypeError(f"These tools need an approval: {', '.join(turn.guarded)}. {UNGUARDED}")
-    output = Output(turn, job.read, runs_tools, is_resuming=bool(window.waiting_calls))
+    is_resuming = bool(window.waiting_calls)
+    output = Output(turn, job.read, runs_tools, has_own_tools, is_resuming)
     try:
         whole = yield AskModel(window, output)
         yield output.finish(whole)
@@ -206,7 +208,7 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     except Exception as error:
         yield output.hand_in_results()
         refusal = None if output.has_begun or turn.state != "running" else refusal_in(error)
-        if refusal is None or (follows_tools(error) and not runs_tools):
+        if refusal is None or (not runs_tools and follows_tools(error, output.may_hide_calls)):
             raise
         if (yield turn.report_refusal(refusal, job.read)):
             return False

@@ -46,9 +46,16 @@ class Output:
     """Takes the items of one call of `ask`. Call `finish` after the last."""
 
     def __init__(
-        self, turn: TurnCalls, read: WindowRead, runs_tools: bool, is_resuming: bool
+        self,
+        turn: TurnCalls,
+        read: WindowRead,
+        runs_tools: bool,
+        has_own_tools: bool,
+        is_resuming: bool,
     ) -> None:
         self._read = read
+        self._has_own_tools = has_own_tools
+        """Whether the window offers tools that `respond` does not run."""
         self._turn, self._runs_tools, self._clock = turn, runs_tools, turn.clock
         self._chunks: Chunks | None = None
         """The model's response so far, since the last whole message."""
@@ -82,6 +89,11 @@ class Output:
         has_steps = self._ui is not None and bool(draft.held)
         has_output = has_steps or any(map(_is_output, draft.parts))
         return self._is_resuming or self._has_stored or has_output
+
+    @property
+    def may_hide_calls(self) -> bool:
+        """Whether `ask` may have run tools without yielding their calls. UI chunks show each."""
+        return self._has_own_tools and self._ui is None
 
     def add_quickly(self, item: Any) -> bool:
         """Add more of the text that goes with the heartbeats, which takes no request. Returns False
@@ -230,7 +242,7 @@ class Output:
 
     def _check_not_refused(self) -> Steps[None]:
         """Raise `AskAgain` if the finish reason is a refusal that another window may mend."""
-        refusal = None if self.has_begun else refusal_by(self._reasons)
+        refusal = None if self.has_begun or self.may_hide_calls else refusal_by(self._reasons)
         if refusal is not None and (yield from self._turn.report_refusal(refusal, self._read)):
             raise AskAgain
 

@@ -41,15 +41,16 @@ def refusal_in(error: object) -> JsonObject | None:
     return None
 
 
-def follows_tools(error: object) -> bool:
+def follows_tools(error: object, default: bool) -> bool:
     """Whether the refused request ends with a tool's result. An `ask` that yields nothing until its
-    end may have run tools of its own, and only that request tells."""
+    end may have run tools of its own, and only that request tells. Returns `default` if the error
+    does not have the request."""
     for each in _causes(error):
         with suppress(AttributeError, LookupError, RuntimeError, TypeError, ValueError):
             sent = json.loads(each.response.request.content)
             items = sent.get("messages") or sent.get("input") or sent["contents"]
             return bool(_TOOL_RESULT.search(json.dumps(items[-1])))
-    return False
+    return default
 
 
 def _status(error: Any) -> object:
