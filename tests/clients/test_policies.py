@@ -88,11 +88,7 @@ def needs_config(strategy: str) -> bool:
 
 def test_python_has_the_strategies_of_the_server() -> None:
     only_stored = {"agent"}
-    assert (
-        set(by_strategy(Policy.__value__))
-        == set(CONFIGS)
-        == {*strategies.STRATEGY_NAMES} - only_stored
-    )
+    assert set(by_strategy(Policy)) == set(CONFIGS) == {*strategies.STRATEGY_NAMES} - only_stored
 
 
 def test_a_name_alone_means_each_strategy_that_needs_no_config() -> None:
@@ -102,7 +98,7 @@ def test_a_name_alone_means_each_strategy_that_needs_no_config() -> None:
 
 @pytest.mark.parametrize("strategy", CONFIGS)
 def test_python_has_the_config_of_the_server(strategy: str) -> None:
-    config = client_fields(by_strategy(Policy.__value__)[strategy])["config"]
+    config = client_fields(by_strategy(Policy)[strategy])["config"]
     assert shape(config.type) == shape(CONFIGS[strategy])
     assert config.is_required == needs_config(strategy)
 

@@ -5,14 +5,14 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 
 def drawn() -> list[str]:
     examples: list[str] = []
 
-    @settings(derandomize=True)
+    @seed(0)
     @given(st.text())
     def draw(text: str) -> None:
         examples.append(text)

@@ -246,7 +246,7 @@ class PolicyRef(TypedDict):
     ref: str
 
 
-type Policy = (
+Policy = (
     LastNPolicy
     | AutoPolicy
     | SemanticPolicy
