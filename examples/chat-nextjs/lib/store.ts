@@ -10,6 +10,7 @@ import { currentUser } from "./user";
 /** Reads CONTEXTSTORE_URL and CONTEXTSTORE_API_KEY. */
 export const store = new Store({
   app: "shop",
+  retryMs: 10_000, // A page that loads during an outage would otherwise hang for a minute.
   shutdownMs: Number(process.env.SHUTDOWN_MS ?? 20_000),
 });
 

@@ -33,6 +33,12 @@ def decode_inside[T](data: msgspec.Raw, decoder: msgspec.json.Decoder[T], field:
         raise not_utf8() from None
 
 
+def is_about_encoding(error: Exception) -> bool:
+    """Whether msgspec has found invalid UTF-8. The error's type differs between its releases, and
+    some agent frameworks pin an older one."""
+    return "utf-8" in str(error).lower()
+
+
 def not_utf8() -> InvalidInputError:
     return InvalidInputError("The body is not valid UTF-8.", field="body")
 

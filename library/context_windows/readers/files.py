@@ -37,6 +37,7 @@ from context_windows.errors import InvalidFileError, InvalidInputError
 from context_windows.formats import FormatError
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import object_or_empty, without_lone_surrogates
+from context_windows.preparation.invalid_values import is_about_encoding
 from context_windows.preparation.new_messages import SENT_ROLES, read_message
 from context_windows.readers import (
     chat_apps,
@@ -446,8 +447,8 @@ def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) ->
     """Parse the JSON text of one conversation. Invalid input returns an entry with a `problem`."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
-    except (msgspec.DecodeError, RecursionError) as error:
-        if "UTF-8" in str(error):
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if is_about_encoding(error):
             return Entry(location, None, NOT_UTF8)
         if text.lstrip().startswith((b"{", b"[")):
             return Entry(location, None, f"It is not JSON: {error}.")

@@ -156,7 +156,8 @@ class App:
             ["find", "confirm"] if tools == "task" else ["find"]
         )
         blocks = [{"type": "text", "text": text, "cache_control": {"type": "ephemeral"}}]
-        question = HumanMessage(self.chance.choice([text, blocks]), name="ada")
+        # With a name, the unnamed questions would be a second speaker's, and all would get labels.
+        question = HumanMessage(self.chance.choice([text, blocks]))
         return await self.run({"messages": [question]}, self.thread)
 
     async def resume(self, state: StateSnapshot, number: int) -> Any:
@@ -218,7 +219,8 @@ def plain(value: Any) -> Any:
         asked = [each.value for each in value.interrupts]
         return plain(value.values), value.next, asked, (value.metadata or {}).get("step")
     if isinstance(value, BaseMessage):
-        return value.model_dump(exclude={"id"})
+        # Deep Agents puts a sub-agent's namespace, with a task's id, into the artifact.
+        return value.model_dump(exclude={"id": True, "artifact": {"checkpoint_ns"}})
     if isinstance(value, dict):  # Parallel tasks interrupt in the order in which they get there.
         return {
             name: sorted(each.value for each in inner) if name == "__interrupt__" else plain(inner)

@@ -150,15 +150,16 @@ test("what one user has typed is neither shown to the next nor sent as theirs", 
 });
 
 test("a first question is not sent as a user whose sign-in the tab has missed", async () => {
-  const { user, id, tab } = await visit();
-  await field(tab).fill("Ada's question");
+  const { user, id, tab: old } = await visit();
+  await field(old).fill("Ada's question");
   await site.signIn(profile, randomUUID());
-  const checked = tab.waitForResponse(/\?check/);
-  await tab.keyboard.press("Enter");
+  const checked = old.waitForResponse(/\?check/);
+  await old.keyboard.press("Enter");
   await checked;
+  await old.close(); // Some pages now navigate by themselves.
 
   await site.signIn(profile, user);
-  await go(tab, id);
+  const tab = await openTab(id);
   await shown(tab, "Not sent");
   assert.equal(await info(id), undefined);
   await button(tab, "Send again").click();
