@@ -68,3 +68,18 @@ async def test_a_replay_has_only_the_newest_messages_that_fit_its_size(
         preview = (await api.call("POST", "/v1/policies/preview", {"context": "c"})).json
 
         assert (preview["from_seq"], preview["last_seq"]) == (8, 10)
+
+
+@pytest.mark.parametrize(("budget", "from_seq"), [(300, 33), (30_000, 1)])
+async def test_a_replay_ends_once_it_has_filled_the_budget_several_times(
+    tmp_path, monkeypatch, budget, from_seq
+):
+    monkeypatch.setattr(previews, "SAMPLE_MESSAGES", 8)
+    messages = [{"role": "user", "content": "word " * 200}] * 40
+    async with node_api(tmp_path) as api:
+        await api.call("PUT", "/v1/contexts/c", {"token_budget": budget})
+        await api.call("POST", "/v1/contexts/c/messages", {"messages": messages})
+
+        preview = (await api.call("POST", "/v1/policies/preview", {"context": "c"})).json
+
+        assert preview["from_seq"] == from_seq

@@ -40,9 +40,11 @@ export function Comparison({
   before,
   after,
   afterCall,
+  from_seq,
 }: PolicyPreviewResponse & { afterCall?: Trial }) {
   const rowsOf = (values: typeof WINDOW, then: Trial) =>
     Object.entries(values).map(([title, of]): Row => [title, of(before), of(then)]);
+  const replayed = from_seq > 1 ? `From message ${number(from_seq)} on` : "Over the whole chat";
   return (
     <>
       <Table title="The window" rows={rowsOf(WINDOW, after)} />
@@ -55,7 +57,7 @@ export function Comparison({
           rows={rowsOf(WINDOW, afterCall)}
         />
       )}
-      <Table title="Over the whole chat, estimated" rows={rowsOf(REPLAY, afterCall ?? after)} />
+      <Table title={`${replayed}, estimated`} rows={rowsOf(REPLAY, afterCall ?? after)} />
     </>
   );
 }

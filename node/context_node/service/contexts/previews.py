@@ -63,6 +63,10 @@ REPLAYED_MAX = 10_000
 """A policy is previewed by replaying a chat under it. This is the maximum number of messages to
 replay, counted from the newest."""
 
+SAMPLE_MESSAGES, SAMPLE_BYTES_PER_TOKEN = 500, 16
+"""The replay of a stored context only estimates, and takes time in proportion to its length. So it
+ends after this many messages, once they also fill the budget about four times."""
+
 REPLAYED_BYTES_MAX = WINDOW_BYTES_MAX // 2
 """The maximum bytes of chat history to use when previewing a policy. This is half the maximum
 window size, because a preview may return two windows to compare."""
@@ -108,8 +112,9 @@ class Previews(Operations):
         await replica.read_barrier()
         await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
         states = await self.settings.dry_run(replica, context_id, request.settings)
-        messages = await self._newest(replica, require_context(replica, context_id))
         views = [await copied_view(replica, state, context_id, self.rules) for state in states]
+        budget = max(view.meta.config.token_budget for view in views)
+        messages = await self._newest(replica, require_context(replica, context_id), budget)
         changes = setting_changes(states[0], states[0].contexts[context_id], views[0], views[1])
         results, trial = [], None
         for view in views:
@@ -155,7 +160,9 @@ class Previews(Operations):
         finally:
             has_ended.set()  # A thread does not end with the task that waits for it.
 
-    async def _newest(self, replica: Replica, context: Context) -> dict[int, NewMessage]:
+    async def _newest(
+        self, replica: Replica, context: Context, budget: int
+    ) -> dict[int, NewMessage]:
         """Load a chat's newest messages, keyed by seq, in order to simulate what a proposed policy
         would do with them."""
         pinned = pinned_seqs(context.window_extents())
@@ -166,6 +173,8 @@ class Previews(Operations):
             found = await self.loader.histories.stored_messages(replica, context, ranges)
             rows[:0] = found
             size += sum(len(row.body) for row in found)
+            if len(rows) >= SAMPLE_MESSAGES and size >= SAMPLE_BYTES_PER_TOKEN * budget:
+                break
             end = ranges[0][0]
             await next_slice()
         while size > REPLAYED_BYTES_MAX and len(rows) > 1:
