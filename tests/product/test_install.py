@@ -98,10 +98,11 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
         ignored = shutil.ignore_patterns("build", "*.egg-info")
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=ignored)
     run(*uv, "venv", "-p", tool("programs").install(program) / "python", "venv")
-    run(*install, "--no-binary=context-windows", "./library", "pytest")
+    run(*install, "--no-binary=context-windows", "./library", "pytest", "hypothesis")
     shutil.rmtree(tmp_path / "library")
     for file in (tmp_path / "tests/library").glob("*.py"):
-        if "from contextstore import" in file.read_text("utf-8"):  # It compares with a node.
+        # Such a file compares with a node.
+        if re.search(r"from (contextstore |support\.api\.)", file.read_text("utf-8")):
             file.unlink()
     of_extra = "--ignore=tests/library/test_replay.py"  # `make demo` installs that extra.
     options = "-Werror", "-Wignore::pytest.PytestUnknownMarkWarning", "-opythonpath=tests"

@@ -87,7 +87,11 @@ def machine(clone: Path) -> Iterator[Machine]:
     with booted(ROOT, {clone: ROOT, programs: programs, clone / "cargo": CARGO}) as machine:
         # The units cannot use a Python in a home folder.
         machine.shell(f"cp -a {python_folder().parent} /opt/our-python")
-        machine.shell("ln -s /opt/our-python/bin/python3 /run/bin/")
+        # Not a link, because this Python finds its library by the folder that it was called in.
+        machine.path("/run/bin/python3").write_text(
+            '#!/bin/sh\nexec /opt/our-python/bin/python3 "$@"'
+        )
+        machine.path("/run/bin/python3").chmod(0o755)
         yield machine
         print(machine.shell("journalctl --lines=100"))  # pytest shows it after a failure.
 
