@@ -51,6 +51,7 @@ class OldTests:
         _clear(folder)
         _copy_release(source, folder)
         _add_product(product, folder)
+        _keep_libraries(source, folder)
         _keep_internals(source, folder)
         self._traces.mkdir(parents=True)
         # The READMEs of the packages are behind links into the product, which must stay as it is.
@@ -108,6 +109,14 @@ def _add_product(product: Path, folder: Path) -> None:
     # Node.js would follow a link, and load a second AI SDK from there.
     for path in (product / TYPESCRIPT / "src", *(product / TYPESCRIPT).glob("*.json")):
         _copy(path, folder / TYPESCRIPT / path.name)
+
+
+def _keep_libraries(source: Path, folder: Path) -> None:
+    """An app has one AI SDK, so the client gets the release's. The types of two would conflict."""
+    manifest = folder / TYPESCRIPT / "package.json"
+    old = json.loads((source / TYPESCRIPT / "package.json").read_bytes())["devDependencies"]
+    manifest.write_text(json.dumps(json.loads(manifest.read_bytes()) | {"devDependencies": old}))
+    shutil.copy(source / TYPESCRIPT / "package-lock.json", manifest.parent)
 
 
 def _keep_internals(source: Path, folder: Path) -> None:
