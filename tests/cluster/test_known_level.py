@@ -33,7 +33,9 @@ async def upgraded(folder: Path, count: int) -> TestCluster:
         await node.restart(revision=NEXT)
 
     async def are_registered() -> bool:
-        return {node.revision for node in (await cluster.get_cluster()).nodes} == {NEXT}
+        # The cluster's view shows what a node reports, which is ahead of its registration.
+        state = cluster_parts(await cluster.leader(SYSTEM_SHARD)).members.system_state()
+        return {node.revision for node in state.members} == {NEXT}
 
     await until(are_registered)
     return cluster
