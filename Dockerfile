@@ -2,17 +2,17 @@
 #
 #   docker build -t contextstore .
 #
-# BUILDER builds the wheels of the server, the library and the Python client, and needs a Rust toolchain. With
+# BUILDER builds the wheels of the server, the library and the Python client, and fetches Rust if it has none. With
 # WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used instead.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm
-ARG BUILDER=docker.io/library/rust:1-slim-bookworm
+ARG BUILDER=docker.io/library/python:3.14-slim-bookworm
 
 FROM ${BUILDER} AS wheel
 ARG WHEEL=built
 WORKDIR /src
 COPY . .
 RUN if [ "$WHEEL" = built ]; then \
-      apt-get update && apt-get install -y --no-install-recommends make python3-dev python3-venv \
+      apt-get update && apt-get install -y --no-install-recommends make \
       && make wheel; \
     fi
 
