@@ -2,14 +2,19 @@
 
 import asyncio
 from collections.abc import Awaitable
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
+
+import pytest
 
 from context_node.service.answers.questions import Questions
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.preparation import MessagePreparer
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.answers import LEASE_S
+from support.api.memory_http import MemoryHttp
+from support.nodes.clusters import TestCluster
 from support.turns.outputs import AiSdk, Json, Responses
 from support.turns.stories import MODEL, Chat, in_virtual_time
 
@@ -102,6 +107,64 @@ async def test_an_append_stays_on_the_users_branch_while_a_turn_reads_another(ch
 
     assert texts(told) == ["B"]
     assert await chat.page() == ["A", "One.", "C"]
+
+
+async def leave_a_running_turn(chat: Chat) -> None:
+    await chat.talk("A", "One.")
+    await chat.ask("B", replaces="A")
+    await chat.call("PUT", "/branch", through="A")
+
+
+@in_virtual_time
+async def test_w9_reads_and_forks_get_the_users_branch_while_a_turn_reads_another(chat: Chat):
+    await leave_a_running_turn(chat)
+    paths = "/messages?format=openai", "/tail?format=openai", "/context?format=openai"
+    reads = []
+
+    async def read_and_fork() -> None:
+        calls = [chat.call("GET", path) for path in paths]
+        reads.extend(await asyncio.gather(*calls, chat.call("POST", "/fork", id="fork")))
+
+    told = await overtaken(chat.write("B", **READ), read_and_fork())
+
+    assert texts(told) == ["B"]
+    assert [texts({"window": each}) for each in reads[:3]] == [["A", "One."]] * 3
+    assert reads[3]["metadata"]["forked_at_seq"] == 2
+
+
+@pytest.mark.slow
+async def test_w9_followers_give_the_users_branch_while_a_turn_reads_another(tmp_path: Path):
+    cluster = await TestCluster(tmp_path, shards=1).start(3)
+    try:
+        chats = [Chat(MemoryHttp(node.service), node) for node in cluster.nodes]
+        await leave_a_running_turn(chats[0])
+        pages = []
+
+        async def read_on_each_node() -> None:
+            pages.extend(await asyncio.gather(*(chat.page() for chat in chats)))
+
+        await overtaken(chats[0].write("B", **READ), read_on_each_node())
+
+        assert pages == [["A", "One."]] * 3
+    finally:
+        await cluster.stop()
+
+
+@in_virtual_time
+async def test_w9_a_read_that_is_under_way_gets_the_users_branch_too(chat: Chat):
+    await leave_a_running_turn(chat)
+    read_on = WindowReads.read_on
+
+    async def slowly(*arguments: Any) -> Any:
+        await asyncio.sleep(1)
+        return await read_on(*arguments)
+
+    with patch.object(WindowReads, "read_on", slowly):
+        reading = asyncio.ensure_future(chat.call("GET", "/context?format=openai"))
+        await asyncio.sleep(0.5)
+        await chat.write("B", **READ)
+
+        assert texts({"window": await reading}) == ["A", "One."]
 
 
 @in_virtual_time

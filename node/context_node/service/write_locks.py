@@ -131,10 +131,14 @@ class WriteLocks:
             finally:
                 lock.may_lend = could_lend
 
+    def is_kept(self, context_id: str) -> bool:
+        """Whether another task is inside `kept`."""
+        lock = self._locks.get(context_id)
+        return lock is not None and not (lock.may_lend or lock.writing.is_own)
+
     def check_not_kept(self, context_id: str) -> None:
         """Raise `Stale` if another task is inside `kept`, for a write that began before it."""
-        lock = self._locks.get(context_id)
-        if lock is not None and not (lock.may_lend or lock.writing.is_own):
+        if self.is_kept(context_id):
             raise Stale("Another request has the context to itself.")
 
     @asynccontextmanager

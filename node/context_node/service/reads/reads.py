@@ -11,6 +11,7 @@ from itertools import accumulate
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.cluster.replication.replica import Replica
+from context_node.service.chosen_branch import find_on_chosen_branch
 from context_node.service.history import HistoryReader, with_export_marks, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
@@ -59,7 +60,7 @@ class Reads(Operations):
         `local` to the oldest version of the context that is acceptable.
         """
         return describe_context(
-            *await find_context(self.shards, context_id, local), has_preamble=True
+            *await find_on_chosen_branch(self, context_id, local), has_preamble=True
         )
 
     @read(On.SHARD_REPLICA)
@@ -83,7 +84,7 @@ class Reads(Operations):
             branch: Which messages to show if the chat has edits or regenerated answers.
             is_shared: Return only messages that may be recalled into the user's other chats.
         """
-        replica, context = await find_context(self.shards, context_id, local)
+        replica, context = await find_on_chosen_branch(self, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
         start = from_seq
         if start is None:
@@ -108,7 +109,7 @@ class Reads(Operations):
         Passing `local=N` allows a possibly stale read from this node's replica, provided that it
         has at least version N of the context.
         """
-        replica, context = await find_context(self.shards, context_id, local)
+        replica, context = await find_on_chosen_branch(self, context_id, local)
         shown = shown_branch(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
         ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)

@@ -2,9 +2,9 @@
 message.
 
 Messages are copied in batches, and the fork becomes visible only when it is complete. If a message
-is erased from the original meanwhile, the copying starts over. Later erasures do not affect the
-fork. So every fork either lacks the erased text, or is listed in the erasure's response (H8 in
-`docs/promises.md`).
+is erased from the original meanwhile, the copying starts over. A later erasure finds the
+fork by its metadata. So every fork either lacks the erased text, or is listed in the erasure's
+response (H8 in `docs/promises.md`).
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -22,6 +22,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.jobs.backup.copies import ContextCopy, chunks, meta_upto, new_window
 from context_node.jobs.backup.row_checks import message_id
+from context_node.service.chosen_branch import find_on_chosen_branch
 from context_node.service.files.files import Files
 from context_node.service.lookups import describe_context, find_context, find_with_memory
 from context_node.service.preparation import tools_in_force
@@ -254,7 +255,8 @@ class Forks(Operations):
         """Work out the initial settings and window for a copy (fork) of the chat `source_id`. If
         the chat is copied only up to some message, the copy gets the window as it was at that
         message."""
-        replica, source = await find_with_memory(self.shards, source_id)
+        await find_with_memory(self.shards, source_id)
+        replica, source = await find_on_chosen_branch(self, source_id)
         old = replica.machine.live_meta(source).copy()
         seq = old.head_seq if request.seq is None else request.seq
         check_seq(old, seq, 0)

@@ -22,9 +22,9 @@ from context_node.admission.scheduler import (
     reserve_memory,
 )
 from context_node.cluster.replication.replica import Replica
+from context_node.service.chosen_branch import find_on_chosen_branch
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
-    find_context,
     require_context,
     window_bytes,
     window_members,
@@ -193,8 +193,13 @@ class WindowReads(Operations):
         Raises `VersionConflict` if the context's version is not `request.if_version`. Reading a
         past window may also raise the errors of `PastWindows.at_version`.
         """
-        replica, _ = await find_context(self.shards, context_id, request.local)
-        return await self.read_on(replica, context_id, request)
+        while True:  # A turn may switch branches while the window is loaded.
+            replica, context = await find_on_chosen_branch(self, context_id, request.local)
+            switched_version = context.meta.tree.switched_version
+            del context  # The cache may drop it during the read.
+            window = await self.read_on(replica, context_id, request)
+            if require_context(replica, context_id).meta.tree.switched_version == switched_version:
+                return window
 
     async def read_on(self, replica: Replica, context_id: str, request: ReadWindow) -> WindowJson:
         """Read a window from this replica as it is now. The caller must make sure that the replica
