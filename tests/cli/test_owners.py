@@ -12,6 +12,7 @@ from context_node.cli import main
 from context_windows.messages.audience import AUDIENCE
 from contextstore import Store
 from support.nodes.processes import RunningNode, running_node
+from support.pages.questions import asked, say, shown
 
 HI = {"role": "user", "content": "Hi"}
 WEBUI = {"history": {"messages": {"m": {"id": "m", "parentId": None, **HI}}, "currentId": "m"}}
@@ -213,6 +214,29 @@ def test_an_export_for_one_user_omits_the_notes_of_the_staff(
     assert run("import", exported, "--prefix", "new-").exit_code == 0
     first, _, last = store.context("new-c").history()
     assert [each["parts"][0]["text"] for each in (first, last)] == ["Hi", "Bye"]
+
+
+def test_an_export_has_what_its_user_has_said_in_the_chats_of_others(
+    run: Any, store: Store, tmp_path: Path
+) -> None:
+    ann = store.open_chat("team", "ann", "create")
+    ann.add_member("bob")
+    say(ann, asked("Of Ann"), "For Ann")
+    say(store.open_chat("team", "bob"), asked("Of Bob"), "For Bob")
+    ann.remove_member("bob")
+    say(ann, asked("Later"))
+
+    (line,) = store.export(metadata={"user": "bob"})
+    assert run("export", str(tmp_path / "bob.jsonl"), "--where", "user=bob").exit_code == 0
+
+    texts = [[part["text"] for part in each["parts"]] for each in line["messages"]]
+    assert texts == [[], [], ["Of Bob"], ["For Bob"]]
+    assert line["metadata"] == {"user": "bob", "shared_chat": "team"}
+    assert json.loads(saved := (tmp_path / "bob.jsonl").read_text()) == line
+    assert [each["id"] for each in store.export(metadata={"user": "ann"})] == ["team"]
+    assert run("import", saved).exit_code == 0
+    assert shown(store.open_chat(line["id"], "bob")) == [["Of Bob"], ["For Bob"]]
+    assert len(shown(ann)) == 6
 
 
 def test_set_user_fills_only_missing_owners(run: Any, store: Store) -> None:

@@ -32,6 +32,7 @@ from context_node.cli.remote.concurrency import in_order
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import exported_fields
 from context_node.server.exits import CannotStart
+from context_node.state.shard.members import OWNER, SHARED_CHAT
 from contextstore import AsyncStore, NotFound
 
 SPOOL_BYTES = 4 << 20
@@ -103,16 +104,21 @@ class Exporter:
                 yield view
 
     async def _selected(self, selector: Mapping[str, str]) -> AsyncIterator[dict[str, Any]]:
-        """Yield `{"id": …}` for each context that matches the export's filters, in order of id."""
+        """Yield `{"id": …}` for each context that matches the export's filters, in order of id. The
+        user's part of somebody else's chat has the fields of its line as `member`."""
 
-        async def read(chunks: AsyncIterator[bytes]) -> set[str]:
-            return {msgspec.json.decode(line)["id"] async for line in lines(chunks)}
+        async def read(chunks: AsyncIterator[bytes]) -> dict[str, dict[str, Any]]:
+            views = [msgspec.json.decode(line) async for line in lines(chunks)]
+            return {view["id"]: view for view in views}
 
         # Only ids are fetched here. Each context gets its own download, which can be retried alone.
         query = urlencode({**selector, "ids_only": "true"})
-        ids = await self._client.download(f"/v1/export?{query}", read)
-        for context_id in sorted(ids):
-            yield {"id": context_id}
+        views = await self._client.download(f"/v1/export?{query}", read)
+        for context_id in sorted(views):
+            if "metadata" in views[context_id]:
+                yield {"id": context_id, "member": views[context_id]}
+            else:
+                yield {"id": context_id}
 
     async def _write(self, view: dict[str, Any], fetched: Awaitable[Exported]) -> None:
         try:
@@ -135,14 +141,23 @@ class Exporter:
     async def _fetch(self, view: dict[str, Any]) -> Exported:
         """Download one context into a temporary file, as a line of JSON. Buffering it there keeps a
         lost connection from leaving half a line in the export."""
+        if (fields := view.get("member")) is not None:
+            path = context_path(fields["metadata"][SHARED_CHAT])
+            path += "/export?" + urlencode({"said_by": fields["metadata"][OWNER]})
+        else:
+            fields = await self._fields(view["id"])
+            path = context_path(view["id"])
+            path += "/export" if self._has_notes else "/export?notes=false"
+        return await self._client.download(path, partial(_spool, fields), retry_s=HISTORY_RETRY_S)
+
+    async def _fields(self, context_id: str) -> dict[str, Any]:
         # The list of contexts omits instructions and tools, so the context is read again.
-        view = await self._client.request("GET", context_path(view["id"]))
+        view = await self._client.request("GET", context_path(context_id))
         fields = exported_fields(view)
         if "ref" in fields.get("policy", ()):
             name = fields.pop("policy")["ref"]
             fields |= await self._policies.fields(name)
-        path = context_path(view["id"]) + ("/export" if self._has_notes else "/export?notes=false")
-        return await self._client.download(path, partial(_spool, fields), retry_s=HISTORY_RETRY_S)
+        return fields
 
 
 async def _spool(fields: dict[str, Any], chunks: AsyncIterator[bytes]) -> Exported:

@@ -291,7 +291,7 @@ async def exported(
         format: The message format, such as "openai".
         media: "inline" to embed attached files as base64, or "reference" for download paths.
         has_omitted: Fill any gaps in the seqs with empty placeholder messages.
-        redact: Returns a message as the export's reader may have it.
+        redact: Returns a message as the export's reader may have it, or nothing.
     """
     # An export can take a long time, so count its current chunk and prefetched files towards the
     # client's memory limit.
@@ -317,7 +317,7 @@ async def exported(
 
 
 def _redacted(chunk: bytes, redact: Callable[[bytes], bytes]) -> bytes:
-    return b"".join([redact(line) + b"\n" for line in chunk.splitlines()])
+    return b"".join([line + b"\n" for line in map(redact, chunk.splitlines()) if line])
 
 
 def message_as(message: bytes, format: str) -> bytes:

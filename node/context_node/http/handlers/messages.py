@@ -25,6 +25,7 @@ from context_node.http.handlers.media import (
     metadata_keys,
     with_fitting_files,
 )
+from context_node.http.handlers.member_exports import only_exchanges_of
 from context_node.http.handlers.senders import require_own, require_seen
 from context_node.http.routing import (
     CONTEXT,
@@ -153,6 +154,8 @@ async def export_context(call: Call, context_id: str, query: ExportQuery) -> web
     redact: Callable[[bytes], bytes] | None = None if query.notes else without_note
     if (role := call.role) is not None:
         redact = partial(_exported_for, role)
+    if query.said_by:
+        redact = await only_exchanges_of(call.service, context_id, query.said_by)
     options = query.format, query.media, query.omitted, redact
     chunks = exported(call.service, context_id, has_all, *options)
     return await send_lines(call, chunks, context_id)
@@ -181,7 +184,7 @@ async def erase_message(call: Call, context_id: str, seq: int) -> ErasedResponse
     An empty placeholder remains at the message's seq. Its text is also removed from windows,
     summaries and the Postgres archive, and its attached files are erased. A retry is safe.
 
-    It also leaves the public copies of this context (forks) that have the same owner. The response
+    It also leaves the copies of this context (forks) that have the same owner. The response
     lists the other forks, so that you can erase the message there too.
     """
     await _check_may_erase(call, context_id, seq)

@@ -15,6 +15,7 @@ from context_node.http import auth
 from context_node.http.calls import DETAILS, REQUEST_ID, Call
 from context_node.http.handlers.audiences import without_note
 from context_node.http.handlers.media import exported
+from context_node.http.handlers.member_exports import member_fields, only_exchanges_of
 from context_node.http.handlers.messages import send_lines
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
 from context_node.http.schema.bodies import ErasureBody
@@ -120,7 +121,8 @@ async def export_contexts(
     """Stream all contexts of a user as JSON Lines.
 
     Select the contexts by id `prefix`, by `metadata.KEY=VALUE`, or by both. Each line holds one
-    context, in the format that `contextstore import` accepts.
+    context, in the format that `contextstore import` accepts. If `user` is the only field, further
+    lines have that user's exchanges in the chats of others.
     """
     selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
 
@@ -134,6 +136,15 @@ async def export_contexts(
                 async for chunk in _context_line(call, one.id, one.incarnation, query.notes):
                     yield chunk
             details.count += 1
+        if filters.keys() == {OWNER}:
+            user = filters[OWNER]
+            for context_id in await call.service.member_erasures.chats_of(user, selector.prefix):
+                if query.ids_only:
+                    yield msgspec.json.encode(member_fields(context_id, user)) + b"\n"
+                else:
+                    async for chunk in _member_line(call, context_id, user):
+                        yield chunk
+                details.count += 1
         details.outcome = "ok"
 
     return await send_lines(call, lines())
@@ -243,7 +254,27 @@ async def _context_line(
     if int(view.incarnation) != incarnation:
         return
     shown: dict[str, Any] = msgspec.to_builtins(view)
-    yield msgspec.json.encode(exported_fields(shown))[:-1] + b',"messages":['
+    async for piece in _line(exported_fields(shown), chunk, chunks):
+        yield piece
+
+
+async def _member_line(call: Call, context_id: str, user: str) -> AsyncIterator[bytes]:
+    """As `_context_line`, for what a user has said in somebody else's chat."""
+    try:
+        redact = await only_exchanges_of(call.service, context_id, user)
+        chunks = exported(call.service, context_id, True, "parts", "inline", redact=redact)
+        chunk = await anext(chunks, None)
+    except ContextNotFound:
+        return
+    async for piece in _line(member_fields(context_id, user), chunk, chunks):
+        yield piece
+
+
+async def _line(
+    fields: Mapping[str, Any], chunk: bytes | None, chunks: AsyncIterator[bytes]
+) -> AsyncIterator[bytes]:
+    """Yield a line of the export. Its messages are in `chunk` and the `chunks` that follow it."""
+    yield msgspec.json.encode(fields)[:-1] + b',"messages":['
     is_after_line = False
     while chunk is not None:
         if chunk:  # It may end within a line.

@@ -281,6 +281,9 @@ class ExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     omitted: bool = False
     """Whether to export an empty placeholder message for each missing seq. Seqs can be missing if
     the context was created by copying only some of another context's messages."""
+    said_by: Name = ""
+    """Export only the questions of this member and the answers to them. Other messages look
+    erased."""
 
 
 class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -335,7 +338,7 @@ class UserExportQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     prefix: Prefix = ""
     notes: Notes = False
     ids_only: bool = False
-    """Export only the `id` of each context."""
+    """Export only the `id` of each context, and for somebody else's chat also its `metadata`."""
 
 
 class UsageQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

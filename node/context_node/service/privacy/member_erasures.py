@@ -45,17 +45,13 @@ class MemberErasures:
             await self._patch(context_id, {MEMBER + user: False, OPT_OUT_KEY: False})
             # A turn that is running may write another step until its question is erased.
             questions = set[str]()
-            while seqs := await self._said_by(context_id, user, questions):
+            while seqs := await self.said_by(context_id, user, questions):
                 for seq in reversed(seqs):
                     await self.erasures.erase_message(context_id, seq, actor)
                     on_progress()
             await self._patch(context_id, {MEMBER + user: None})
 
-    async def _patch(self, context_id: str, patch: dict[str, bool | None]) -> None:
-        with suppress(ContextTombstoned):  # It takes erasures, but no patches.
-            await self.writes.patch_metadata(context_id, PatchMetadata(patch))
-
-    async def _said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
+    async def said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
         """Return the user's messages and the answers to them, and add to the ids `questions`."""
         seqs: set[int] = set()
         async for chunk in self.reads.export(context_id):
@@ -70,3 +66,7 @@ class MemberErasures:
                 ):
                     seqs.add(seq)
         return sorted(seqs)
+
+    async def _patch(self, context_id: str, patch: dict[str, bool | None]) -> None:
+        with suppress(ContextTombstoned):  # It takes erasures, but no patches.
+            await self.writes.patch_metadata(context_id, PatchMetadata(patch))

@@ -14,6 +14,9 @@ MEMBER: Final = "~member:"
 """Begins a field for each member, which is true. It is false after they have left, because their
 messages are still there. As fields of the top level, they are patched and indexed one by one."""
 
+SHARED_CHAT: Final = "shared_chat"
+"""The field that names the chat from which an export has taken a member's exchanges."""
+
 
 def user_id(value: object) -> str | None:
     """Return the form in which users are compared, or None for a value that names no user."""
