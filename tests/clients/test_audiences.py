@@ -137,7 +137,7 @@ def test_the_id_on_a_page_means_the_whole_answer_in_other_calls(own: Context) ->
     assert "4711." not in str(own.window("openai").messages)
 
 
-def test_h8_an_erasure_reaches_the_public_forks_of_its_owner(store: Store, own: Context) -> None:
+def test_h8_an_erasure_reaches_the_forks_of_its_owner(store: Store, own: Context) -> None:
     id = answer_with_pin(own)
     private = own.fork()
     public = [each.fork(metadata={"visibility": "public"}) for each in (own, private)]
@@ -147,8 +147,16 @@ def test_h8_an_erasure_reaches_the_public_forks_of_its_owner(store: Store, own: 
 
     for copy in public:
         assert "4711." not in str(read_page(store.open_chat(copy.id, None, "read")))
-    assert {private.id, given.id} == {*erased.forks}
-    assert "4711." in str(shown(private))
+    assert "4711." not in str([shown(private), private.window("openai").messages])
+    assert erased.forks == [given.id]
+
+
+def test_h8_an_erasure_in_a_fork_leaves_its_source_alone(own: Context) -> None:
+    id = answer_with_pin(own)
+
+    own.fork(metadata={"visibility": "public"}).erase_message(id)
+
+    assert "4711." in str(shown(own))
 
 
 def test_an_erased_edit_keeps_the_way_to_its_first_version(own: Context) -> None:

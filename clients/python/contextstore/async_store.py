@@ -1595,7 +1595,7 @@ class AsyncContext:
     async def erase_message(self, message: int | str) -> Erased:
         """Permanently erase a message, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`).
         The id under which a page shows an answer means all its steps. It is also removed from past
-        windows, summaries, the Postgres archive and the owner's public forks. Other forks keep
+        windows, summaries, the Postgres archive and the forks of the same owner. Others keep
         their copies, and the result lists them.
 
         Raises:

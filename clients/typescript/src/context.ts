@@ -840,7 +840,7 @@ export class Context {
   /**
    * Erase a message for good, by its seq or id (`DELETE /contexts/{id}/messages/{seq}`). The id
    * under which a page shows an answer means all its steps. It also leaves past windows, summaries,
-   * the archive and the owner's public forks. Other forks keep their copies: the result lists them
+   * the archive and the forks of the same owner. Others keep their copies: the result lists them
    * in `forks`, and `forks_complete` is false if there may be more.
    *
    * @throws `NotFound` if there is no such context or message.

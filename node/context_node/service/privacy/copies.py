@@ -1,7 +1,8 @@
-"""Erases messages together with their copies in forks that anybody may read.
+"""Erases messages together with their copies in the forks of the same owner.
 
-A fork is a chat of its own, and keeps what its source loses. But a user who erases a password does
-not think of the link that they have once shared.
+A user who erases a password does not think of the forks that they have made, or of the link that
+they have once shared. A chat without an owner reaches only its public forks, because the others
+may belong to anybody.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -36,7 +37,7 @@ class Copies:
         actor: Actor,
         on_progress: Callable[[], None],
     ) -> tuple[Erasing, set[str]]:
-        """Erase messages in this order, also in the public forks under `prefix` that have the same
+        """Erase messages in this order, also in the forks under `prefix` that have the same
         owner. Returns the outcome in the context itself, and the ids of those forks."""
         derived, reached = set[int](), set[str]()
         for seq in seqs:
@@ -44,8 +45,9 @@ class Copies:
             derived.update(result.derived)
             on_progress()
         source = await self.reads.get_context(context_id)
+        has_owner = user_id(source.metadata.get(OWNER)) is not None
         async for fork, last_seq in self._forks(source, prefix, max(seqs), {context_id}):
-            if fork.metadata.get(VISIBILITY) == "public":
+            if has_owner or fork.metadata.get(VISIBILITY) == "public":
                 reached.add(fork.id)
                 for seq in (each for each in seqs if each <= last_seq):
                     with suppress(ContextNotFound):

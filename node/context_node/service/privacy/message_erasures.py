@@ -1,8 +1,8 @@
 """Erases a single message from a chat.
 
 An app can mark a message as *derived* from others, such as a fact that it extracted from them.
-Derived messages are erased along with their source. Copies of the chat (forks) are not changed, but
-can be listed so that the client can erase the message there too.
+Derived messages are erased along with their source. `copies.py` follows an erasure into the
+owner's forks. Other forks can be listed, so that the client can erase the message there too.
 """
 
 import asyncio
