@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from context_node.service.answers import refusals
 from context_node.state.shard.commands import encode_command
 from support.nodes.in_process import served
@@ -79,3 +81,32 @@ async def test_a_prompt_with_the_date_takes_only_its_difference(tmp_path):
 
     assert sizes[0] > 20_000
     assert sizes[-1] - sizes[0] < 19 * 1_000
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"passages": [{"text": "Returns are free."}]},
+        {"refusal": {"status": 400, "body": "prompt is too long: 5000 tokens > 4000 maximum"}},
+    ],
+    ids=["passages", "a lower budget"],
+)
+async def test_claude_gets_back_what_it_thought_for_a_changed_window(tmp_path, change):
+    old = [{"role": role, "content": "word " * 500} for role in ("user", "assistant") * 5]
+    thought = {"type": "thinking", "thinking": "I will look.", "signature": "c2ln"}
+    step = [thought, {"type": "tool_use", "id": "c1", "name": "look", "input": {}}]
+    result = [{"type": "tool_result", "tool_use_id": "c1", "content": "Found."}]
+    path, read = "/contexts/c/turns/t/messages", {"window": {"format": "anthropic"}}
+
+    async with served(tmp_path) as one:
+        await one.ask("PUT", "/contexts/c", {"model": "claude-opus-5-5", "token_budget": 20_000})
+        await one.ask("POST", "/contexts/c/messages", {"messages": old})
+        begin = {"message": question(1), "token": "t", "passages": "passages" in change}
+        await one.ask("POST", "/contexts/c/turns", begin | read)
+        await one.ask("POST", path, change | read)
+        await one.ask("POST", path, {"messages": [{"role": "assistant", "content": step}]})
+
+        results = {"messages": [{"role": "user", "content": result}]}
+        told = await one.ask("POST", path, results | read)
+
+    assert told["window"]["messages"][-2]["content"][0] == thought

@@ -13,6 +13,7 @@ import msgspec
 from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Appended
 from context_node.state.api.searches import RecallResult
+from context_node.state.api.sent import decode_sent
 from context_node.state.api.usage import Payer, add_usage
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.chat_previews import may_be_preview, note_question
@@ -759,7 +760,7 @@ def _record_message(
     fields, digest, pinned = message.fields, message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
     if message.id is not None or message.window_version is not None or former is not None:
-        fields += _window_version_fields(meta.version, message, former)
+        fields += _window_version_fields(meta.version, message, former, sent)
     if parent != seq - 1:
         fields = b'"parent":%d,%b' % (parent, fields)
     revision, usage, opened_version = 0, message.usage, 0
@@ -856,7 +857,7 @@ def _undo_former_revision(
 
 
 def _window_version_fields(
-    version: int, message: PreparedMessage, former: FormerRevision | None
+    version: int, message: PreparedMessage, former: FormerRevision | None, sent: bytes
 ) -> bytes:
     """Return JSON fields to store with an answer, for detecting when its reasoning is outdated.
 
@@ -867,6 +868,7 @@ def _window_version_fields(
     Args:
         version: The context's version after this append.
         former: The answer's previous state, if it is being streamed.
+        sent: The encoded request that a turn has made for the answer, if any.
     """
     thinking = None if former is None else former.thinking
     answered, fields = message.window_version, b""
@@ -878,11 +880,19 @@ def _window_version_fields(
         answered = version - 1 if thinking is None else thinking.window_version
         fields = b',"window_version":%d' % answered
     elif thinking is None or thinking.window_version != answered:
+        if former is not None and sent and _was_blank_at(answered, former.row.seq, sent):
+            return b""  # Passages or a lower budget came before the model was called.
         saves = 1 if former is None else former.opened.revision + 2
         if not 1 <= version - answered <= saves:  # Other messages came in between.
             return b',"overtaken":%d' % len(message.parts)
     overtaken = 0 if thinking is None else thinking.overtaken_in(message)
     return fields + (b',"overtaken":%d' % overtaken if overtaken else b"")
+
+
+def _was_blank_at(version: int, seq: int, sent: bytes) -> bool:
+    """Whether a request had this version of the window, in which the draft `seq` was empty."""
+    request = decode_sent(sent)
+    return request.version == version and seq in request.without
 
 
 def find_growth(
