@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator, Sequence
@@ -135,5 +136,8 @@ def is_ready(server: Prometheus, process: subprocess.Popen[bytes]) -> bool:
     try:
         with urllib.request.urlopen(f"{server.url}/-/ready", timeout=5) as response:
             return bool(response.status == 200)
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
     except OSError:
         return False
