@@ -262,8 +262,8 @@ async def export_command(
     user's data, including deleted contexts that can still be restored. The notes of your staff look
     erased in such an export, unless you add --notes.
 
-    An export is not a backup. It keeps messages with their timestamps and edited versions, but not
-    pins, summaries or past windows. A forked chat's messages may also be renumbered. Use
+    An export is not a backup. It keeps messages with their timestamps, pins and edited versions,
+    but not summaries or past windows. A forked chat's messages may also be renumbered. Use
     `contextstore backup` to keep everything.
 
     Examples:

@@ -1,7 +1,7 @@
 """Wipes the remains of permanently deleted contexts from the node's disk.
 
 Deleted data lingers in the shards' databases and in the Raft log. This cleanup, called a *vacuum*,
-removes it within the 10 minutes that `docs/api/contexts.md` promises.
+removes it within the 10 minutes that `docs/promises.md` promises (H8).
 
 Only a few shards are cleaned at a time, because a vacuum delays other writes.
 """
