@@ -1,4 +1,5 @@
-"""A history of the Responses API whose answers have lost their ids, as Open WebUI sends it."""
+"""A history of the Responses API whose answers have lost their ids, as Open WebUI sends it. Its
+text finds a stored chain only for a named user, or together with one of the chain's ids."""
 
 import json
 from uuid import uuid4
@@ -7,7 +8,15 @@ import pytest
 
 from context_gateway.protocol.ids import group_of
 from contextstore import Store
-from support.gateway.gateways import WEATHER, Gateway, context_of, error_of, reference, user
+from support.gateway.gateways import (
+    WEATHER,
+    Gateway,
+    answer_with_id,
+    context_of,
+    error_of,
+    reference,
+    user,
+)
 from support.gateway.model_server import Json, Model, chunk, end, text
 
 
@@ -35,15 +44,16 @@ def stored_texts(store: Store, name: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("messages_max", [100, 4])
-def test_a_history_without_ids_is_stored_once(
-    gateway: Gateway, model: Model, store: Store, messages_max: int
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_history_with_a_user_or_with_ids_is_stored_once(
+    gateway: Gateway, model: Model, store: Store, messages_max: int, is_named: bool
 ):
     history, responses, name = list[Json](), list[Json](), uuid4().hex
     for turn in range(6):
         history.append(user(f"Question {turn} of {name}"))
         sent = [system(f"It is {turn} o'clock."), *history[-messages_max - 1 :]]
-        responses.append(gateway.ask(sent))
-        history.append(answer(responses[-1]))
+        responses.append(gateway.ask(sent, user=name if is_named else None))
+        history.append((answer if is_named else answer_with_id)(responses[-1]))
         said = [each["content"] for each in sent]
         assert [text for _, text in model.said()] == texts(listed(gateway, responses[-1])) == said
 
@@ -56,9 +66,10 @@ def test_edits_are_branches(gateway: Gateway, store: Store):
     history, name = list[Json](), uuid4().hex
     for turn in range(4):
         history.append(user(f"Question {turn} of {name}"))
-        history.append(answer(last := gateway.ask(history)))
-    question = gateway.ask([*history[:4], user("Another question")])
-    edited = gateway.ask([*history[:7], {"role": "assistant", "content": "Edited"}, user("Go on")])
+        history.append(answer(last := gateway.ask(history, user=name)))
+    question = gateway.ask([*history[:4], user("Another question")], user=name)
+    history[7:] = {"role": "assistant", "content": "Edited"}, user("Go on")
+    edited = gateway.ask(history, user=name)
 
     assert context_of(last) == context_of(question) == context_of(edited)
     assert texts(listed(gateway, question))[3:] == [history[3]["content"], "Another question"]
@@ -84,13 +95,40 @@ def test_callers_who_get_equal_answers_see_only_their_own_questions(gateway: Gat
         assert [text for _, text in model.said()] == [*said, "Thanks"]
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("first", [2, 0], ids=["last turns", "all turns"])
+@pytest.mark.parametrize("claim", ["nothing", "cache key", "made-up id"])
+def test_s8_a_right_guess_neither_finds_nor_changes_an_unnamed_chain(
+    gateway: Gateway, store: Store, first: int, claim: str
+):
+    history, ids = list[Json](), list[Json]()
+    options = {"prompt_cache_key": "support"} if claim == "cache key" else {}
+    for question in (f"Hello {uuid4()}", "My PIN is 0137", "Yes"):
+        theirs = gateway.ask([*ids, user(question)], **options)
+        history += [user(question), answer(theirs)]
+        ids += [user(question), answer_with_id(theirs)]
+    before = [*store.context(context_of(theirs)).history(branch="all")]
+    if claim == "made-up id":
+        history[-1]["id"] = f"msg_{context_of(theirs)[5:]}{'a' * 16}0"
+    body = {"model": "chat", "input": [*history[first:], user("Mine")], **options}
+
+    for path in "/responses", "/responses/compact":
+        mine = gateway.http.post(path, json=body).json()
+        assert context_of(mine) != context_of(theirs)
+        assert texts(listed(gateway, mine)) == [each["content"] for each in body["input"]]
+        gateway.http.delete(f"/responses/{mine['id']}").raise_for_status()
+
+    assert [*store.context(context_of(theirs)).history(branch="all")] == before
+    assert context_of(gateway.ask([*ids, user("More")], **options)) == context_of(theirs)
+
+
 def test_s8_equal_messages_give_no_right_to_the_rest_of_their_chain(gateway: Gateway, model: Model):
-    """The second caller sends what is equal to the last two turns of the first."""
+    """The second caller sends the last two turns of the first, with their ids."""
     history, name = [system("SECRET rules")], uuid4().hex
     for question in ("SECRET order", f"Cancel {name}", f"Yes {name}"):
         model.plays.append([chunk({"reasoning": "SECRET thought"}), text("Fine."), end()])
         history.append(user(question))
-        history.append(answer(theirs := gateway.ask(history, instructions="SECRET too")))
+        history.append(answer_with_id(theirs := gateway.ask(history, instructions="SECRET too")))
     sent = [system("My rules"), *history[3:], user("Mine")]
     mine = gateway.ask(sent)
     assert context_of(mine) == context_of(theirs)
@@ -134,8 +172,8 @@ def test_equal_answers_do_not_join_other_users_or_other_questions(gateway: Gatew
 def test_callers_whose_metadata_differs_never_share_a_chain(gateway: Gateway):
     history = [user(f"Hello {uuid4()}")]
     alice, bob = (gateway.ask(history, metadata={"customer": name}) for name in ("alice", "bob"))
-    history += [answer(alice), user("My order is 99817")]
-    later = gateway.ask(history, metadata={"customer": "alice"})
+    history += [answer_with_id(alice), user("My order is 99817")]
+    later = gateway.ask([system("New rules"), *history], metadata={"customer": "alice"})
     assert context_of(later) == context_of(alice) != context_of(bob)
 
 

@@ -234,3 +234,12 @@ def test_the_example_of_the_page_works(gateway: Gateway, model: Model, keys: dic
         PYTHON_SDKS.install()
     PYTHON_SDKS.run("-c", f"import openai\n{code}")
     assert [role for role, _ in model.said()] == ["user", "assistant", "user"]
+
+
+@pytest.mark.full
+def test_s8_openais_sdk_keeps_its_chain_and_equal_text_does_not_join_it(
+    gateway: Gateway, keys: dict[str, str]
+):
+    with installing():
+        PYTHON_SDKS.install()
+    PYTHON_SDKS.run(SDKS / "resent_history.py", gateway.url, keys["acme"])

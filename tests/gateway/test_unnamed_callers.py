@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from contextstore import Store
-from support.gateway.gateways import Gateway, recordings, user
+from support.gateway.gateways import Gateway, answer_with_id, recordings, user
 from support.gateway.model_server import Json, Model, end, text
 from support.machine.waiting import wait_until
 
@@ -24,10 +24,11 @@ class Caller:
     def send(self, question: str, added: str = "") -> None:
         sent = [*self.history, user(question + added)]
         if self.api == "responses":
-            answer = self.gateway.ask(sent)["output"][-1]["content"][0]["text"]
+            answer = answer_with_id(self.gateway.ask(sent))
         else:
-            answer = self.gateway.chat(sent).json()["choices"][0]["message"]["content"]
-        self.history = [*self.history, user(question), {"role": "assistant", "content": answer}]
+            content = self.gateway.chat(sent).json()["choices"][0]["message"]["content"]
+            answer = {"role": "assistant", "content": content}
+        self.history = [*self.history, user(question), answer]
 
     def say(self, *questions: str, added: str = "") -> None:
         for question in questions:

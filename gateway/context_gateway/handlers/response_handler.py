@@ -52,7 +52,7 @@ from context_gateway.recording.positions import (
     previous_not_found,
     with_loaded_tools,
 )
-from context_gateway.recording.recognition import ATTEMPTS_MAX, Taken, remember_turns
+from context_gateway.recording.recognition import remember_turns
 from context_gateway.recording.recorder import Chat
 from context_gateway.recording.retries import Attempt
 from context_gateway.recording.tenants import Tenant
@@ -123,18 +123,9 @@ class ResponseHandler:
     async def events(self) -> AsyncGenerator[list[Json]]:
         """Generate the response, and yield its stream events in batches as they become available.
         An empty batch is a keep-alive."""
-        # `Taken` comes before the first event. The last attempt begins a chat, so it has no rival.
-        for attempts_left in reversed(range(ATTEMPTS_MAX)):
-            with suppress(Taken):
-                async with aclosing(self._events(may_match=attempts_left > 0)) as batches:
-                    async for batch in batches:
-                        yield batch
-                return
-
-    async def _events(self, *, may_match: bool) -> AsyncGenerator[list[Json]]:
         started_s, request = time.monotonic(), self._request
         position = await find_position(
-            self._tenant, request, self._names, may_assume=request.is_stored, may_match=may_match
+            self._tenant, request, self._names, may_assume=request.is_stored
         )
         self._request = request = await with_loaded_tools(request, position)
         await self._learn_model(position)

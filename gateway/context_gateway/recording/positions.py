@@ -1,13 +1,14 @@
 """Finds where a Responses API request continues: the stored chat, parent message and new items.
 
 A request identifies that position by `conversation`, by `previous_response_id`, by an item from
-`/responses/compact`, or by sending a whole history that contains the output of an earlier response,
-with or without its ids.
+`/responses/compact`, or by sending a history that contains the output of an earlier response. That
+output needs one of its ids unless the request names a user, because anyone can guess a text (S8).
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import NamedTuple
 
 from context_gateway.base.admission import in_thread_if_large
@@ -27,13 +28,12 @@ from context_gateway.protocol.items import (
 )
 from context_gateway.protocol.requests import Request
 from context_gateway.recording.chain import ALL_ITEMS, Chain, Record, Stored, View, stored_response
-from context_gateway.recording.recognition import Match, best_of, find_matches
+from context_gateway.recording.recognition import Match, best_of, find_matches, match_in
 from context_gateway.recording.tenants import Known, Tenant
 from context_gateway.recording.users import (
     SHARED,
     USER,
     are_different,
-    is_named,
     missing_metadata,
     other_user,
     user_of,
@@ -77,12 +77,6 @@ class Position:
     carried: Carried | None = None
     """Hashes of the messages in the request. They are saved with the response, so that a later
     request without ids can find this chat. None if no hashes are to be saved."""
-    if_seq: int | None = None
-    """The last sequence number that the chat must still have, if other callers without a name may
-    have found it too."""
-    equal_chains: Sequence[Chain] = ()
-    """The chats that have gone on from the same history. An earlier attempt of this request
-    may have continued one of them."""
 
 
 class Carried(NamedTuple):
@@ -97,19 +91,13 @@ class Carried(NamedTuple):
 
 
 async def find_position(
-    tenant: Tenant | None,
-    request: Request,
-    names: Json,
-    *,
-    may_assume: bool = False,
-    may_match: bool = True,
+    tenant: Tenant | None, request: Request, names: Json, *, may_assume: bool = False
 ) -> Position:
     """Find which stored chat a request continues, after which message, and which items are new.
 
     `names` holds the request's `user` and `session`, if any. `may_assume` allows taking the
-    previous response from a cache that may be stale (see `Position.assumed`). `may_match` allows
-    finding the chat by its text. Raises `ApiError` if the request refers to missing or inaccessible
-    data, or to another user's chat.
+    previous response from a cache that may be stale (see `Position.assumed`). Raises `ApiError` if
+    the request refers to missing or inaccessible data, or to another user's chat.
     """
     param = "previous_response_id" if request.body.previous_response_id else "input"
     if not (request.is_stored or request.names_stored):
@@ -120,7 +108,7 @@ async def find_position(
     if request.names_stored:
         position = await _named_position(tenant, request, may_assume=may_assume)
     else:
-        position = await _position_of_history(tenant, request, names, may_match)
+        position = await _position_of_history(tenant, request, names)
     user, missing = request.user, position.metadata
     has_references = any(item["type"] == REFERENCE for item in position.items)
     if position.chain is not None and (user or request.is_private or has_references):
@@ -164,9 +152,7 @@ async def _named_position(tenant: Tenant, request: Request, *, may_assume: bool)
     return Position(None, 0, items, digest)
 
 
-async def _position_of_history(
-    tenant: Tenant, request: Request, names: Json, may_match: bool
-) -> Position:
+async def _position_of_history(tenant: Tenant, request: Request, names: Json) -> Position:
     """Find where a request continues if it contains its whole history: by the ids in the history,
     or else by matching its text."""
     # The store can erase and recall chats by any metadata field, so only requests with equal
@@ -180,17 +166,10 @@ async def _position_of_history(
     start = len(items) - len(anchor[2]) if anchor else 0
     # A client that drops item ids still sends tool call ids. Answers after the last id may
     # therefore be stored too, and can only be found by their text.
-    if may_match and (not anchor or start < max(history.answer_ends, default=0)):
-        names = {**names, USER: request.user}
-        matches = await find_matches(tenant, "conv_", history, names)
-        match = best_of(matches, names)
+    if not anchor or start < max(history.answer_ends, default=0):
+        match = await _permitted_match(tenant, request, history)
         if match and match.earlier_messages > start:
-            position = await _after_match(match, position.digest)
-            if is_named(names):
-                return position
-            if_seq = match.last_seq if match.is_free else None
-            return replace(position, if_seq=if_seq, equal_chains=_continued(matches))
-        position = replace(position, equal_chains=_continued(matches))
+            return await _after_match(match, position.digest)
     if anchor:
         chain, stored, new = anchor
         position = _after(chain, stored, new, position.digest)
@@ -200,8 +179,18 @@ async def _position_of_history(
     return await _carrying(position, history, "", 0, is_whole=True)
 
 
-def _continued(matches: Sequence[Match]) -> list[Chain]:
-    return [each.chain for each in matches if each.is_convincing and not each.is_at_end]
+async def _permitted_match(tenant: Tenant, request: Request, history: History) -> Match | None:
+    """Compare `history` with the stored chats that the caller has a right to: those of its user, or
+    else the one from which it has got an id. A response's id would reveal any other match."""
+    if request.user:
+        names = {USER: request.user}
+        return best_of(await find_matches(tenant, "conv_", history, names), names)
+    groups = dict.fromkeys(filter(None, map(_response_of, reversed(request.items))))
+    for group in islice(groups, ANCHORS_MAX):
+        # An id that merely contains the chat's id proves nothing, so its response must exist.
+        if found := await find_response(tenant, group.response_id):
+            return await match_in(found[0], history, None)
+    return None
 
 
 def _after(chain: Chain, stored: Stored, items: list[Json], digest: str) -> Position:

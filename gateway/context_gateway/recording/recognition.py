@@ -1,12 +1,13 @@
 """Finds the stored chat that a request continues, by comparing message text instead of ids.
 
 A search of the chats' metadata yields candidates. Hashes of the messages then show how many of them
-are equal, and the chat is continued from there. Two anonymous callers can send equal messages, so a
-match never grants access to the chat's other messages (see `chain.View`).
+are equal, and the chat is continued from there. Two callers can send equal messages, so a match
+never grants access to the chat's other messages (see `chain.View`).
 
-Such callers also get a chat each. Each one's first stored answer begins a chat, and a request that
-names nobody continues a chat at its end. It branches off, as for an edit, only if it has an answer
-that was generated for that chat alone (see `Match.is_own`).
+For a caller without a name, only the recorder searches, because its result never reaches the
+caller. Each such caller's first stored answer begins a chat, and a request that names nobody
+continues a chat at its end. It branches off, as for an edit, only if it has an answer that was
+generated for that chat alone (see `Match.is_own`).
 """
 
 from collections.abc import Sequence
@@ -185,14 +186,19 @@ def best_of(matches: Sequence[Match], names: Json) -> Match | None:
 async def continued_chat(chain: Chain, history: History, user: str | None) -> Match | None:
     """Return the match if this chat belongs to `user`, and ends with the last answer of `history`.
     It needs no search."""
+    match = await match_in(chain, history, user)
+    return match if match and match.is_perfect else None
+
+
+async def match_in(chain: Chain, history: History, user: str | None) -> Match | None:
+    """Compare `history` with one stored chat. Returns None unless that chat belongs to `user`."""
     try:
         info = await chain.get()
     except NotFound:
         return None
     if info["status"] != "active" or user_of(info["metadata"]) != user:
         return None
-    match = await _match(chain, info["metadata"], history)
-    return match if match and match.is_perfect else None
+    return await _match(chain, info["metadata"], history)
 
 
 async def remember_turns(chain: Chain, history: History, *, is_whole: bool) -> None:

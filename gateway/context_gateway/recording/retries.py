@@ -93,14 +93,12 @@ async def earlier_response(tenant: Tenant, position: Position, attempt: Attempt)
         if position.chain and not position.needs_fork
         else Chain(tenant, attempt.chain_id())
     )
-    for each in chain, *(other for other in position.equal_chains if other.id != chain.id):
-        group = Group.of_response(each.id, position.digest, attempt.nonce())
-        message = await each.message(group.response_id)
-        if message is not None and message.get("erased"):
-            raise _reused("belongs to a deleted response")
-        if stored := stored_response(message):
-            return await each.whole(stored)
-    return None
+    group = Group.of_response(chain.id, position.digest, attempt.nonce())
+    message = await chain.message(group.response_id)
+    if message is not None and message.get("erased"):
+        raise _reused("belongs to a deleted response")
+    stored = stored_response(message)
+    return None if stored is None else await chain.whole(stored)
 
 
 async def retried_response(
@@ -108,9 +106,7 @@ async def retried_response(
 ) -> Json | None:
     """Return the stored response if this request is an SDK's automatic retry of one that already
     succeeded, and otherwise None. This handles retries that have no idempotency key."""
-    # A request with neither a user nor an id is never matched, because two people can ask the same
-    # question.
-    if attempt.key or not attempt.is_retry or (position.view and position.carried and not user):
+    if attempt.key or not attempt.is_retry:
         return None
     for chain in await _chains_to_search(tenant, position, user):
         # Check only the last message. Any input after a response is from an attempt that failed.
@@ -135,7 +131,7 @@ async def _chains_to_search(tenant: Tenant, position: Position, user: str | None
     """Return the stored chats in which an earlier attempt may have saved its response."""
     if position.chain and not position.needs_fork:
         return [position.chain]
-    if not user:
+    if not user:  # Two people can ask the same question.
         return []
     # The earlier attempt created a new chat with a random id, so try the user's newest chats.
     page = await tenant.store.list_page(

@@ -19,7 +19,6 @@ from context_gateway.protocol.ids import ADDED, INPUT, Group, digest_text, rando
 from context_gateway.protocol.items import FORMAT
 from context_gateway.recording.chain import Chain, Record
 from context_gateway.recording.positions import Position
-from context_gateway.recording.recognition import Taken
 from context_gateway.recording.retries import Attempt
 from context_gateway.recording.tenants import Known, Tenant
 from context_gateway.recording.users import USER, are_different, other_user, user_of
@@ -159,14 +158,10 @@ async def open_window(chain: Chain, position: Position, settings: Json) -> Opene
 
 
 async def store_input(chain: Chain, position: Position) -> Opened:
-    """Store a request's new items, without reading a window or changing the chat's settings.
-    Raises `Taken` if the chat has grown beyond `position.if_seq`."""
+    """Store a request's new items, without reading a window or changing the chat's settings."""
     async with chain.turn:
-        if position.if_seq is not None and position.items:
-            input_seq = await _take(chain, position)
-        else:
-            group, batches = await _input_batches(chain, position, None)
-            input_seq = await _append_input(chain, position, group, batches)
+        group, batches = await _input_batches(chain, position, None)
+        input_seq = await _append_input(chain, position, group, batches)
     return Opened(position.parent_seq, input_seq, None, position.items)
 
 
@@ -307,21 +302,6 @@ async def _input_batches(
         return group, [*_batches(group, position.items)]
 
     return await in_thread_if_large(work)
-
-
-async def _take(chain: Chain, position: Position) -> int:
-    """Like `_append_input`, but raise `Taken` if the chat has grown beyond `position.if_seq`."""
-    # With equal ids, the store would take another caller's equal question for a repeat.
-    _, (first, *rest) = await _input_batches(chain, position, random_text())
-    try:
-        appended = await chain.context.append(
-            first, format=FORMAT, parent=position.parent_seq, if_seq=position.if_seq, create=False
-        )
-    except Conflict as conflict:
-        if conflict.code != "version_conflict":
-            raise
-        raise Taken from None
-    return await _append(chain, appended.seq, rest)
 
 
 async def _append_input(

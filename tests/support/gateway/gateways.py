@@ -107,6 +107,12 @@ def user(content: str) -> Json:
     return {"role": "user", "content": content}
 
 
+def answer_with_id(response: Json) -> Json:
+    """The answer's text, as a client that keeps the ids of items sends it back."""
+    item = response["output"][-1]
+    return {"id": item["id"], "role": "assistant", "content": item["content"][0]["text"]}
+
+
 def reference(item: Json) -> Json:
     return {"type": "item_reference", "id": item["id"]}
 

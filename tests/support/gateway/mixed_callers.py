@@ -35,6 +35,11 @@ class Caller:
     sends_last_turns: bool
     history: list[Json] = field(default_factory=list, repr=False)
     missed_turns: int = 0
+    item_ids: list[tuple[Json, str]] = field(default_factory=list, repr=False)
+
+    def with_id(self, message: Json) -> Json:
+        """Equal answers have different ids, so the messages are compared by identity."""
+        return next(({**each, "id": id} for each, id in self.item_ids if each is message), message)
 
 
 class Callers:
@@ -75,7 +80,8 @@ class Callers:
         sent = [{"role": "system", "content": f"Rules {next(self._words)}"}, *earlier, question]
         self._model.plays.append([text(answer["content"]), end()])
         if caller.uses_responses:
-            response = gateway.ask(sent)
+            response = gateway.ask([caller.with_id(each) for each in sent])
+            caller.item_ids.append((answer, response["output"][-1]["id"]))
             assert self._model.requests[-1]["messages"] == sent
             self._check_ids(gateway, response, sent, answer)
         else:
