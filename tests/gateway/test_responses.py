@@ -15,7 +15,7 @@ from support.gateway.gateways import (
     running_gateway,
     user,
 )
-from support.gateway.model_server import Json, Model, call, chunk, end, text
+from support.gateway.model_server import Json, Model, call, chunk, end, running_model, text
 from support.nodes.processes import RunningNode
 
 PDF = {
@@ -309,3 +309,20 @@ def test_a_question_whose_picture_has_expired_is_refused(gateway: Gateway, model
     response = gateway.post([{"role": "user", "content": [EXPIRED]}])
     assert response.status_code == 400 and "has expired" in response.json()["error"]["message"]
     assert not model.requests
+
+
+@pytest.mark.slow
+@pytest.mark.full
+def test_the_servers_limit_wins_over_the_default_budget_for_ollama(
+    node: RunningNode, keys: dict[str, str]
+):
+    rules, question = "Be kind. " * 1_200, "word " * 4_000
+    with Store(node.url, keys["admin"]) as admin:
+        admin.request("PUT", "/v1/policies/kind", {"strategy": "auto", "instructions": rules})
+    options = "--model-family", "qwen3:8b", "--policy", "kind"
+    with (
+        running_model(32_000) as model,
+        running_gateway(node.url, model.url, *options, key=keys["acme"]) as gateway,
+    ):
+        gateway.ask("More", gateway.ask(question))
+        assert [text for _, text in model.said()][:2] == [rules, question]

@@ -64,7 +64,7 @@ async def test_appends_and_reads_name_a_family_too(tmp_path: Path) -> None:
         assert (await window(api, "format=openai&model=b"))["model_known"] is False
         read = await window(api, "format=openai&model=b&model_family=gemma3:27b")
         assert (len(read["messages"]), read["model_known"]) == (1, True)
-        assert "server's own limit" in read["warnings"][0]
+        assert "OLLAMA_CONTEXT_LENGTH" in read["warnings"][0]
 
 
 async def test_thinking_that_an_alias_wrote_goes_back_to_it(tmp_path: Path) -> None:

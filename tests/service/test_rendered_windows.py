@@ -22,6 +22,7 @@ from context_node.service.windows.window_reads import fitted_to_model, may_excee
 from context_node.state.render import render_window
 from context_node.state.shard.commands import NEWEST_RULES
 from context_windows import formats
+from context_windows.models.budgets import default_budget
 from formats.replays.talks import POLICIES, made_up
 from formats.replays.targets import MODELS
 from support.api.http_api import Api, Response
@@ -388,8 +389,9 @@ class Life:
         source = window_reads.present_view(replica, context, NEWEST_RULES).copy()
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
             source, _ = await window_reads.fitted(source, budget_tokens, None)
-        if model is not None and may_exceed(source, model):
-            source, _ = await fitted_to_model(source, model, MessagePreparer(1), Recounted())
+        if model is not None and may_exceed(source, model, budget := default_budget(model)):
+            preparer = MessagePreparer(1)
+            source, _ = await fitted_to_model(source, model, budget, preparer, Recounted())
         source.model = model
         whole = render_window(source.metadata(), source.window.items, source.preamble)
         return cast(Json, json.loads(window_as(whole, format, model)))

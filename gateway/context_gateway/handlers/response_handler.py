@@ -254,6 +254,10 @@ class ResponseHandler:
             own = {name: settings[name] for name in settings.keys() - {"budget"}}
             # Instructions and tools belong to one response, and must not outlive it.
             own |= {"instructions": None, "tools": None}
+            model = model_profile(self._settings.model_family or self._request.model)
+            if model.is_open or not model.is_known:
+                # The store would guess a budget, which may be too small for a policy's tools.
+                own["token_budget"] = settings["budget"]
             fields = own | first | self._settings.policy_field()
             await writes.configure(chain, fields, key=self._attempt.nonce())
         if position.view is not None:

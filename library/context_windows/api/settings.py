@@ -18,13 +18,14 @@ from context_windows.compaction.strategies import DEFAULT_NAME, parse_strategy
 from context_windows.errors import InvalidInputError, InvalidPolicyError
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.shapes import FormatError
+from context_windows.models.budgets import OLLAMA_ADVICE, default_budget, is_ollama_guess
 from context_windows.models.catalog import model_profile
 from context_windows.models.profiles import ModelProfile
 from context_windows.preparation.costs import NO_COSTS, deferred_costs, defers, preamble_sizes
 from context_windows.preparation.invalid_values import invalid_value
 from context_windows.preparation.new_messages import check_format
 from context_windows.window.items import FILE_WEIGHT_DIVISOR
-from context_windows.window.preambles import Preamble, check_room
+from context_windows.window.preambles import Preamble, Sizes, check_room
 
 ITEMS_MAX = 10_000
 """The maximum number of messages in a window. The server has the same limit."""
@@ -103,7 +104,7 @@ class Settings(NamedTuple):
         """Return these settings adjusted to another request format, in which the tools may have a
         different size. Raises `BudgetTooSmallError` if they leave no room for messages."""
         before, after = (self.preamble.sizes.sent_in(each) for each in (self.format, format))
-        check_room(after, self.budget)
+        _check_room(after, self.budget, self.warnings)
         plan = replace(self.plan, budget=self.plan.budget + before.tokens - after.tokens)
         return self._replace(format=format, detects_format=False, plan=plan)
 
@@ -152,7 +153,7 @@ def read_settings(cache: Cache, profile: ModelProfile | None = None, **given: An
     budget, warnings = _budget(model, arguments, is_callers_profile=profile is not None)
     preamble, deferred = _counted_preamble(arguments, tokenizer, cache)
     sizes = preamble.sizes.sent_in(format)
-    check_room(sizes, budget)
+    _check_room(sizes, budget, warnings)
     opening = min(model.rates.template.opening, budget // 2)
     strategy = _strategy(arguments.policy)
     trigger, target = resolve_ratios(arguments.trigger_ratio, arguments.target_ratio, strategy)
@@ -216,29 +217,37 @@ def _budget(
 ) -> tuple[int, tuple[str, ...]]:
     """Return the token budget to use, and any warnings about the budget or the model."""
     budget, name = arguments.budget, arguments.model_family or arguments.model
-    if budget is None and not model.budget_tokens:
+    default = model.budget_tokens if is_callers_profile else default_budget(name, arguments.model)
+    if budget is None and not default:
         raise InvalidInputError(
             f"The context size of the model {name!r} is not known; give a budget in tokens."
             f" {_HOW_TO_DESCRIBE}",
             field="budget",
         )
-    warning = ""
+    is_guess = budget is None and not is_callers_profile
+    is_for_ollama = is_guess and is_ollama_guess(default, name, arguments.model)
+    warnings = [OLLAMA_ADVICE] if is_for_ollama else []
     if model.is_unidentified:
-        warning = (
+        warnings.append(
             f"The model {name!r} is not known, so the request is shaped to suit any chat template,"
             f" and its tokens are overestimated. {_HOW_TO_DESCRIBE}"
         )
-    elif budget is None and not is_callers_profile and (model.is_open or not model.is_known):
-        warning = (
-            f"The budget of {model.budget_tokens:,} tokens for {name!r} is a guess from its name."
+    elif is_guess and not is_for_ollama and (model.is_open or not model.is_known):
+        warnings.append(
+            f"The budget of {default:,} tokens for {name!r} is a guess from its name."
             " Give a budget that is below the context length of your server."
         )
     elif budget and model.is_known and 0 < model.context_tokens < budget < UNLIMITED:
-        warning = (
+        warnings.append(
             f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
             " take; lower it unless your model takes more."
         )
-    return budget or model.budget_tokens, (warning,) if warning else ()
+    return budget or default, tuple(warnings)
+
+
+def _check_room(sizes: Sizes, budget: int, warnings: tuple[str, ...]) -> None:
+    """An error takes the place of the window, so it must explain a budget that nobody chose."""
+    check_room(sizes, budget, OLLAMA_ADVICE if OLLAMA_ADVICE in warnings else "")
 
 
 def _strategy(policy: str | _Policy) -> Strategy:

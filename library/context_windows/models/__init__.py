@@ -5,5 +5,5 @@ model's name.
 
 `profiles` defines the description of a model. `catalog` builds it from two tables: `families.toml`,
 which is written by hand, and `listed.toml`, which `tools/make_models.py` generates. `names`
-normalizes the many names of a model to a single one.
+normalizes the many names of a model to a single one. `budgets` chooses a model's default budget.
 """

@@ -28,6 +28,8 @@ class Name(NamedTuple):
     """Whether the name refers to open weights: a file, a folder, a repository or an Ollama tag."""
     is_ollama: bool
     """Whether the name has an Ollama tag, such as `:8b`, or an Ollama prefix."""
+    is_cloud: bool
+    """Whether the name refers to Ollama's cloud, as `gpt-oss:120b-cloud` and `ollama_cloud/` do."""
 
 
 def read_name(name: str) -> Name:
@@ -101,13 +103,14 @@ def _read_name(name: str) -> Name:
     model, _, tag = _HOST.sub("", last).partition(":")
     has_size = _SIZE_TAG.match(tag) is not None
     is_ollama = has_size or tag == "latest" or path[0].startswith(("ollama", "hf.co"))
+    is_cloud = tag.endswith("cloud") or path[0].startswith(("ollama-cloud", "ollama_cloud"))
     model, files = _FILE.subn("", model)
     model, quantizations = _QUANTIZATION.subn("", f"{model}-{tag}" if has_size else model)
     model = _normalized(model, has_version_tag=tag[:1].isdigit() and not has_size)
     is_path = len(path) > 1 and (not name.islower() or path[0] in ("", ".", "..", "~"))
     is_weights = bool(files or quantizations or is_ollama or is_path)
     plain = model if model == "chat-latest" else _DATE.sub("", model) or model
-    return Name(plain, model, is_weights, is_ollama)
+    return Name(plain, model, is_weights, is_ollama, is_cloud)
 
 
 def _normalized(model: str, has_version_tag: bool) -> str:

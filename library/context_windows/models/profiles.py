@@ -300,8 +300,9 @@ class ModelProfile:
 
     @property
     def budget_tokens(self) -> int:
-        """The default token budget for this model; 0 if its size is unknown. The budget stays 2 %
-        below `price_step_tokens`, because providers add a few tokens of their own."""
+        """The token budget for this model on a server that gives it its full context; 0 if its size
+        is unknown. The budget stays 2 % below `price_step_tokens`, because providers add a few
+        tokens of their own."""
         below_step = self.price_step_tokens * 98 // 100
         return min(self.window_tokens_max, below_step or self.context_tokens)
 

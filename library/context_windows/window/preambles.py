@@ -86,13 +86,14 @@ class Preamble(msgspec.Struct, frozen=True, gc=False, array_like=True):
 NO_PREAMBLE = Preamble()
 
 
-def check_room(sizes: Sizes, token_budget: int) -> None:
-    """Raise `BudgetTooSmallError` if the instructions and tools leave no tokens for messages."""
+def check_room(sizes: Sizes, token_budget: int, advice: str = "") -> None:
+    """Raise `BudgetTooSmallError` if the instructions and tools leave no tokens for messages.
+    `advice` ends the error's message."""
     if sizes.tokens >= token_budget:
         raise BudgetTooSmallError(
             f"The instructions ({sizes.instructions} tokens) and tools ({sizes.tools} tokens) leave"
             f" no room for messages in a budget of {token_budget}; shorten them or raise"
-            " the budget.",
+            f" the budget. {advice}".rstrip(),
             field="instructions" if sizes.instructions > sizes.tools else "tools",
             tokens=sizes.tokens,
             token_budget=token_budget,

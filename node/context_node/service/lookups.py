@@ -36,11 +36,13 @@ from context_node.state.shard.context import (
     archived_upto,
     extra_tokens,
 )
+from context_node.state.shard.guessed_budgets import has_ollama_guess
 from context_node.state.shard.members import members_of
 from context_node.state.shard.policies import Policy, followed_config, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.plan import Plan, resolve_ratios
 from context_windows.compaction.strategies import DEFAULT_NAME
+from context_windows.models.budgets import OLLAMA_ADVICE, is_on_local_ollama
 from context_windows.models.catalog import model_profile
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
@@ -284,7 +286,7 @@ def context_view(
         preview=_preview(meta),
         model=config.alias or config.model or UNSET,
         model_family=config.model if config.alias else UNSET,
-        **about_model(config.model, config.token_budget, config.has_own_budget),
+        **_about_own_model(config),
         compaction=UNSET if meta.window.run is None else _compaction_view(meta.window.run),
         instructions_tokens=meta.window.preamble.sizes.instructions or UNSET,
         tools_tokens=meta.window.preamble.sizes.tools or UNSET,
@@ -347,15 +349,24 @@ def model_members(config: Config, model: str | None = None) -> dict[str, Any]:
         names = {"model": config.model} if config.model else {}
     if model and model != names.get("model"):
         # The window is fitted to this model, so its budget needs no warning.
-        return names | about_model(model, 0)
-    return names | about_model(config.model, config.token_budget, config.has_own_budget)
+        is_for_ollama = is_on_local_ollama(model) and not config.has_own_budget
+        return names | about_model(model, 0, is_for_ollama=is_for_ollama)
+    return names | _about_own_model(config)
 
 
-def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> dict[str, Any]:
+def _about_own_model(config: Config) -> dict[str, Any]:
+    budget, is_for_ollama = config.token_budget, has_ollama_guess(config)
+    return about_model(config.model, budget, config.has_own_budget, is_for_ollama=is_for_ollama)
+
+
+def about_model(
+    name: str, token_budget: int, has_own_budget: bool = False, *, is_for_ollama: bool = False
+) -> dict[str, Any]:
     """Build the response fields `model_known` and `warnings` for the model `name`.
 
     The warnings tell the client that `token_budget` may be too large for the model.
-    `has_own_budget` says whether the client chose that budget explicitly.
+    `has_own_budget` says whether the client chose that budget explicitly, and `is_for_ollama`
+    whether it comes from Ollama's default context.
     """
     if not name:
         return {}
@@ -370,7 +381,9 @@ def about_model(name: str, token_budget: int, has_own_budget: bool = False) -> d
             f"The budget is above the {model.context_tokens:,} tokens that {name!r} is known to"
             " take; lower token_budget unless your model takes more."
         )
-    if (model.is_open or not model.context_tokens) and not has_own_budget:
+    if is_for_ollama:
+        warnings.append(OLLAMA_ADVICE)
+    elif (model.is_open or not model.context_tokens) and not has_own_budget:
         warnings.append(
             "A self-hosted server's own limit decides what fits, not the model's name: Ollama"
             " silently drops messages above 4,096 tokens by default. Set token_budget below that"

@@ -37,6 +37,7 @@ from context_windows.messages.parts import (
     shown_part,
     with_compressed,
 )
+from context_windows.models.budgets import default_budget
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import (
     NO_COSTS,
@@ -145,10 +146,17 @@ class MessagePreparer:
         return tuple(recounts)
 
 
-def defaults_for(model: str | None, defaults: Defaults, family: str | None = None) -> Defaults:
+def defaults_for(
+    model: str | None,
+    defaults: Defaults,
+    family: str | None = None,
+    *,
+    has_default_budget: bool = False,
+) -> Defaults:
     """Return a model's default token budget and tokenizer, falling back to `defaults`.
 
-    If `model` is an alias, such as a deployment's name, `family` names the real model. Raises
+    If `model` is an alias, such as a deployment's name, `family` names the real model.
+    `has_default_budget` says that an operator has chosen the budget in `defaults`. Raises
     `InvalidRequest` for a family without a model.
     """
     if model is None:
@@ -162,11 +170,12 @@ def defaults_for(model: str | None, defaults: Defaults, family: str | None = Non
     unknown_budget = defaults.token_budget
     if defaults.model not in ("", name):  # The budget may be that of another model.
         unknown_budget = min(unknown_budget, Defaults().token_budget)
+    chosen = defaults.token_budget if has_default_budget else None
     return replace(
         defaults,
         model=name,
         alias=model if family else "",
-        token_budget=known.budget_tokens or unknown_budget,
+        token_budget=default_budget(name, model, chosen=chosen) or unknown_budget,
         tokenizer=known.tokenizer,
         opening_tokens=known.rates.template.opening,
         token_limit=known.window_tokens_max,

@@ -529,8 +529,8 @@ class Settings:
     )
     default_token_budget: int | None = setting(
         None, group=CONTEXTS, unit="tokens", low=1, high=10_000_000, advanced=False,
-        reason="`token_budget` of contexts that set neither it nor a model; if not set, that of "
-        "`default_model`, or else 8192",
+        reason="`token_budget` of contexts that set none, and name no model or one on Ollama; if "
+        "not set, that of `default_model`, or else 8192",
     )
     default_trigger_ratio: float | None = setting(
         None, group=CONTEXTS, unit="of the room", low=0.01, high=1,

@@ -400,7 +400,12 @@ class Appends(Operations):
         quickly."""
         create = None
         if request.create:
-            create = defaults_for(request.model, self.defaults, request.model_family)
+            create = defaults_for(
+                request.model,
+                self.defaults,
+                request.model_family,
+                has_default_budget=self.rules.has_default_budget,
+            )
         config = await self._find_config(replica, context_id, create)
         messages = await self._prepare_messages(replica, context_id, request, config)
         context = replica.machine.contexts.get(context_id)

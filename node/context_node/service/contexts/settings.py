@@ -67,6 +67,7 @@ from context_node.state.window.limits import limits_of
 from context_windows.compaction.plan import Plan, is_due
 from context_windows.errors import BudgetTooSmallError
 from context_windows.messages.parts import encode_json
+from context_windows.models.budgets import default_budget
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.costs import defers
 from context_windows.tokens.rates import cost_factors
@@ -112,7 +113,12 @@ class ContextSettings:
             context_id=context_id,
             at_ms=self.now_ms(),
             rules=self.rules,
-            defaults=defaults_for(request.model, self.defaults, request.model_family),
+            defaults=defaults_for(
+                request.model,
+                self.defaults,
+                request.model_family,
+                has_default_budget=self.rules.has_default_budget,
+            ),
             token_budget=request.token_budget,
             trigger_ratio=request.trigger_ratio,
             target_ratio=request.target_ratio,
@@ -220,11 +226,11 @@ class ContextSettings:
         """
         if (context := replica.context(context_id)) is None:
             return False
-        if call is None or _has_hash(context, call, read):
+        if call is None or _has_hash(context, call, read, self._chosen_budget):
             return True
         if call.given is None:
             return False
-        request = _for_model(context, call.given, read)
+        request = _for_model(context, call.given, read, self._chosen_budget)
         return _changes_nothing(replica, self._override(context_id, request, ""), request)
 
     async def apply(
@@ -248,7 +254,9 @@ class ContextSettings:
         """
         context = replica.context(context_id)
         if context is not None and not replica.machine.needs_settings(context):
-            has_hash = call is None or not call.hash or _has_hash(context, call, read)
+            has_hash = (
+                call is None or not call.hash or _has_hash(context, call, read, self._chosen_budget)
+            )
             if has_hash and self.are_in_force(replica, context_id, call, read):
                 return if_version
 
@@ -259,7 +267,7 @@ class ContextSettings:
             if context is None and (call is None or call.given == NO_CHANGE or not may_create):
                 return if_version  # The call itself creates it, or reports that it is missing.
             if call is not None and call.given is not None:
-                request = _for_model(context, call.given, read)
+                request = _for_model(context, call.given, read, self._chosen_budget)
                 is_for_read = call.hash and request != call.given and request.token_budget is None
                 name = _hash_with_model(call, read) if is_for_read else call.hash
                 command = self._override(context_id, request, name)
@@ -279,6 +287,10 @@ class ContextSettings:
 
         async with self.withdrawals.awaited(replica, [context_id]):
             return await self.write_locks.repeat(context_id, attempt)
+
+    @property
+    def _chosen_budget(self) -> int | None:
+        return self.defaults.token_budget if self.rules.has_default_budget else None
 
     def _override(self, context_id: str, request: PutContext, name: str) -> PutConfig:
         return replace(self.command(context_id, request), is_override=True, settings_hash=name)
@@ -436,7 +448,9 @@ def settings_needed() -> SettingsNeeded:
     )
 
 
-def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> bool:
+def _has_hash(
+    context: Context, call: CallSettings, read: ReadWindow | None, chosen: int | None
+) -> bool:
     """Return whether the settings hash in a request matches the context's current settings. Returns
     False despite a match if the budget must still be raised for a larger model named in `read`.
 
@@ -447,7 +461,7 @@ def _has_hash(context: Context, call: CallSettings, read: ReadWindow | None) -> 
     if not call.hash or call.hash != meta.settings_hash:
         return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
     # Even with the same hash, the budget must be raised if the read names a larger model.
-    return meta.config.has_own_budget or _model_budget(read) <= meta.config.token_budget
+    return meta.config.has_own_budget or _model_budget(read, chosen) <= meta.config.token_budget
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
@@ -459,23 +473,27 @@ def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:
     return f"{call.hash} {read.model} {read.model_family}" if read else call.hash
 
 
-def _model_budget(read: ReadWindow | None) -> int:
-    return (
-        model_profile(read.model_family or read.model).budget_tokens if read and read.model else 0
-    )
+def _model_budget(read: ReadWindow | None, chosen: int | None) -> int:
+    if read is None or not read.model:
+        return 0
+    return default_budget(read.model_family or read.model, read.model, chosen=chosen)
 
 
-def _for_model(context: Context | None, request: PutContext, read: ReadWindow | None) -> PutContext:
+def _for_model(
+    context: Context | None, request: PutContext, read: ReadWindow | None, chosen: int | None
+) -> PutContext:
     """Adjust the settings in `request` so that the token budget suits the model that will receive
-    the window. If `request` has an explicit budget, it is returned unchanged."""
+    the window. If `request` has an explicit budget, it is returned unchanged. `chosen` is the
+    operator's default budget, if there is one."""
     own = context and (context.meta.overridden or context.meta.config)
     if request.token_budget is not None:
         return request
     # Without an explicit budget, switch to the read's model if it allows a larger window.
     if read is not None and read.model and not (own and own.has_own_budget):
-        named = request.model_family or request.model
-        budget = model_profile(named).budget_tokens if named else own.token_budget if own else 0
-        if _model_budget(read) > budget:
+        budget = own.token_budget if own else 0
+        if named := request.model_family or request.model:
+            budget = default_budget(named, request.model or "", chosen=chosen)
+        if _model_budget(read, chosen) > budget:
             return replace(request, model=read.model, model_family=read.model_family)
     # Lower the context's explicit budget if it is too large for the request's model.
     if own and own.own_budget and request.model not in (None, own.model, own.alias):

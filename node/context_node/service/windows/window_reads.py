@@ -83,6 +83,7 @@ from context_node.state.window.fitting import Fitting, fit
 from context_windows.compaction.explanations import Explanation
 from context_windows.compaction.plan import WINDOW_BYTES_MAX, Plan, needs_compaction
 from context_windows.messages.rewrites import Rewrite, is_overtaken, with_rewrite
+from context_windows.models.budgets import default_budget
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.tool_hints import with_hints
 from context_windows.window.items import FILE_WEIGHT_DIVISOR, Item, MessageItem
@@ -284,14 +285,15 @@ class WindowReads(Operations):
             entry.stamp, epoch = None, context.epoch
 
             view = await self._view(replica, context, request, entry, step)
-            may_overflow = may_exceed(view, model)
+            budget = _budget_for(view.meta.config, request, self.rules)
+            may_overflow = may_exceed(view, model, budget)
             must_fit = may_overflow and (counts_all or entry.other_count.exceeds(view.epoch))
             if (must_fit or request.explain) and _is_slow_to_copy(view, context):
                 await replica.load_window(context_id)
                 continue
             if must_fit:
                 view, entry.recounted = await fitted_to_model(
-                    view, model, self.preparer, entry.recounted
+                    view, model, budget, self.preparer, entry.recounted
                 )
             if request.explain:
                 view = view.copy()
@@ -307,7 +309,9 @@ class WindowReads(Operations):
                 view = replace(view, sealed_count=0)
             may_run = partial(may_run_now, context, replica.machine.policies)
             must_check = may_overflow and not must_fit
-            if must_check and not await _fits(entry.other_count, view, model, self.preparer):
+            if must_check and not await _fits(
+                entry.other_count, view, model, budget, self.preparer
+            ):
                 counts_all = True
             elif await self._render_items(entry.rendered, view, metadata, items, may_run):
                 entry.stamp, entry.epoch = stamp, epoch
@@ -591,20 +595,29 @@ def _after_adoption(meta: ContextMeta, window: Window) -> Window:
     return window
 
 
-def may_exceed(view: WindowView, model: str | None) -> bool:
+def _budget_for(config: Config, request: ReadWindow, rules: Rules) -> int:
+    """Return the budget of the model that a read names, or 0 if it names none of a known size."""
+    is_chosen = config.has_own_budget or rules.has_default_budget
+    chosen = request.budget_tokens or (config.token_budget if is_chosen else None)
+    alias = request.model or ""
+    return default_budget(request.model_family or alias, alias, chosen=chosen)
+
+
+def may_exceed(view: WindowView, model: str | None, budget: int) -> bool:
     """Cheaply estimate whether a window that was built for one model could be too large for
-    another, `model`. Returns False if it is the same model, or if its token limit is unknown."""
+    another, `model`. Returns False if it is the same model, or if its `budget` is 0."""
     if not model or _is_own(view.meta.config, model):
         return False
-    budget = model_profile(model).budget_tokens
     tokens = view.window.tokens + max(0, extra_tokens(view.meta))
     # Bytes matter too: a file that the context's model cannot read has almost no tokens, but
     # `model` may read it.
     return 0 < budget < max(GROWTH_MAX * tokens, view.window.size_bytes)
 
 
-async def _fits(count: OtherCount, view: WindowView, model: str, preparer: MessagePreparer) -> bool:
-    """Return whether the window fits the token budget of `model`. `count` caches the window's token
+async def _fits(
+    count: OtherCount, view: WindowView, model: str, budget: int, preparer: MessagePreparer
+) -> bool:
+    """Return whether the window fits the `budget` of `model`. `count` caches the window's token
     total between calls, so that only new messages need counting. It is updated in place."""
     if view.epoch != count.epoch:
         count.epoch, count.position, count.tokens = view.epoch, 0, 0
@@ -621,15 +634,15 @@ async def _fits(count: OtherCount, view: WindowView, model: str, preparer: Messa
     count.position += len(sealed)
     count.tokens += sum(item.tokens for item in sealed)
     sizes = count.sizes.sent_in(view.format)
-    count.has_exceeded = tokens > messages_budget(_with_model(meta, wanted, sizes))
+    count.has_exceeded = tokens > messages_budget(_with_model(meta, wanted, budget, sizes))
     return not count.has_exceeded
 
 
 async def fitted_to_model(
-    view: WindowView, model: str, preparer: MessagePreparer, last: Recounted
+    view: WindowView, model: str, budget: int, preparer: MessagePreparer, last: Recounted
 ) -> tuple[WindowView, Recounted]:
     """Fit a window to a different model than the one it was built for. Its tokens are recounted for
-    `model`, and a copy is compacted if it is too large.
+    `model`, and a copy is compacted if it is above `budget`.
 
     Returns the window and a cache of token counts. Pass that cache as `last` next time, so that
     only new messages are counted.
@@ -642,7 +655,7 @@ async def fitted_to_model(
     fresh = dict(zip(new, await _recounted(new, wanted, view.preamble, preparer), strict=True))
     counted = {item: fresh.get(item) or last.items[item] for item in view.window.items}
     last = last._replace(items=counted, size_bytes=2 * items_bytes(view.window))
-    meta = _with_model(view.meta, wanted, sizes := last.sizes.sent_in(view.format))
+    meta = _with_model(view.meta, wanted, budget, sizes := last.sizes.sent_in(view.format))
     items = [counted[item] for item in view.window.items]
     if sum(item.tokens for item in items) <= messages_budget(meta):
         return view, last
@@ -658,8 +671,8 @@ async def fitted_to_model(
 def _is_own(config: Config, model: str) -> bool:
     if model in (config.alias, config.model):
         return True
-    asked, own = model_profile(model), model_profile(config.model)
-    return asked.name == own.name and asked.budget_tokens == own.budget_tokens
+    has_same_name = model_profile(model).name == model_profile(config.model).name
+    return has_same_name and default_budget(model) == default_budget(config.model, config.alias)
 
 
 async def _recounted(
@@ -673,16 +686,17 @@ async def _recounted(
     )
 
 
-def _with_model(meta: ContextMeta, wanted: Defaults, sizes: Sizes) -> ContextMeta:
+def _with_model(meta: ContextMeta, wanted: Defaults, budget: int, sizes: Sizes) -> ContextMeta:
     """Return a copy of a context's state, as if the context used a different model.
 
     Args:
-        wanted: The new model's token budget and tokenizer.
+        wanted: The new model's tokenizer and opening tokens.
+        budget: The new model's token budget.
         sizes: The new model's token counts for the context's instructions and tools.
     """
     config = replace(
         meta.config,
-        token_budget=wanted.token_budget,
+        token_budget=budget,
         tokenizer=wanted.tokenizer,
         opening_tokens=wanted.opening_tokens,
     )

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from context_node.state.shard.commands import Rules
 from context_node.state.shard.context import Config, Context
 from context_windows.compaction import previous_rules
+from context_windows.models.budgets import is_ollama_guess
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.prepared_messages import PreparedMessage
 
@@ -25,6 +26,13 @@ def is_budget_guessed(config: Config, rules: Rules) -> bool:
     if rules.has_default_budget:
         return False
     return not previous_rules.apply_to(rules.compaction_revision, up_to=5)
+
+
+def has_ollama_guess(config: Config) -> bool:
+    """Whether the budget comes from Ollama's default context. Use this only to word a warning or an
+    error, because each release reads names in its own way."""
+    is_guess = is_ollama_guess(config.token_budget, config.model, config.alias)
+    return is_guess and not config.has_own_budget
 
 
 def higher_guess(config: Config, rules: Rules, messages: Iterable[PreparedMessage]) -> int | None:

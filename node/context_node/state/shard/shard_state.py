@@ -31,7 +31,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.erasures import ERASED_DIGEST
 from context_node.state.shard.file_state import Upload
-from context_node.state.shard.guessed_budgets import is_budget_guessed
+from context_node.state.shard.guessed_budgets import has_ollama_guess, is_budget_guessed
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.past_windows import rewrite_record
 from context_node.state.shard.policies import (
@@ -54,6 +54,7 @@ from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, resolve_ratios
 from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.messages.rewrites import Rewrite, with_rewrite
+from context_windows.models.budgets import OLLAMA_ADVICE
 from context_windows.window.blocks import has_blocks
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
@@ -265,7 +266,8 @@ class ShardState:
         tokens have not been counted yet.
         """
         preamble = self.preamble(config, own)
-        check_room(preamble.sizes, config.token_budget)
+        advice = OLLAMA_ADVICE if has_ollama_guess(config) else ""
+        check_room(preamble.sizes, config.token_budget, advice)
         return preamble
 
     def set_preamble(self, context: Context, own: Preamble) -> None:
