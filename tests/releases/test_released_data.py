@@ -6,6 +6,7 @@ Each folder here has the data of a release, and never changes. CONTRIBUTING.md s
 
 import gzip
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -201,7 +202,7 @@ def test_b5_an_archive_is_restored(release: Release, dsn: str, tmp_path: Path) -
     tables = query(dsn, "SELECT tablename FROM pg_tables WHERE schemaname='contextstore'")
     assert all(query(dsn, f"SELECT FROM contextstore.{name} LIMIT 1") for (name,) in tables)
     reads = release.restored_reads()
-    for path in [path for path in reads if "at_version" in path or "explain" in path]:
+    for path in [path for path in reads if re.search("at_version|for_seq|explain", path)]:
         del reads[path]  # The archive has no earlier windows.
     with running_node(tmp_path / "data", "--shards", "3") as node:
         done = run_command(

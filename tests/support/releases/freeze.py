@@ -113,6 +113,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
     append(ask, "stopped", said("assistant", "Once", metadata={"ending": "stopped"}))
     take_turns(ask)
     run_tools(ask)
+    keep_requests(ask)
 
     with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]
@@ -165,6 +166,49 @@ def run_tools(ask: Ask) -> None:
     begin("undecided", "first-click", decisions=[{"call_id": "call_1", "approved": True}])
 
 
+def keep_requests(ask: Ask) -> None:
+    """Leave a team's chat, the prompts and passages of two answers, a need for approval, a
+    withdrawn call, and the budget that a provider's refusal has lowered."""
+    begin, window = partial(begin_turn, ask), {"format": "openai"}
+    question, call, result, answer = tool_turn(1)
+
+    ask("PUT", "/contexts/team?user=ana", {})
+    ask("PUT", "/contexts/team/members?user=ana", {"add": ["ben", "cleo"], "remove": []})
+    for user in "ana", "ben":
+        body = {"token": user, "name": user.title(), "message": question | {"id": f"of-{user}"}}
+        ask("POST", f"/contexts/team/turns?user={user}", body)
+        ask("POST", f"/contexts/team/turns/{user}/messages", {"messages": [answer]})
+    ask("PUT", "/contexts/team/members?user=ana", {"add": [], "remove": ["cleo"]})
+    append(ask, "team", said("assistant", "Both are polite.", audience="none"))
+
+    rules = "Answer from the passages, and name their numbers. " * 20
+    passage = {"text": "Returns are free for 30 days.", "title": "Returns", "url": "/returns"}
+    for day in "Monday", "Tuesday":  # The second prompt is stored as a difference.
+        settings = {"instructions": f"{rules} It is {day}.", "tools": [TOOL]}
+        message = said("user", "Can I send it back?", id=day)
+        turn = begin("requests", day, message=message, passages=True, settings=settings)
+        ask("POST", turn, {"passages": [passage], "window": window})
+        ask("POST", turn, {"messages": [said("assistant", "Yes, for free [1].")]})
+
+    ask("PUT", "/contexts/needs", {"tools": [TOOL | {"needs_approval": True}]})
+    turn = begin("needs", "guarded-turn", message=question | {"id": "q1"})
+    ask("POST", turn, {"messages": [call]})
+
+    turn = begin("withdrawn", "rejected-turn", message=question | {"id": "q1"})
+    for message in call, result, answer:
+        ask("POST", turn, {"messages": [message]})
+    ask("POST", "/contexts/withdrawn/withdraw", {"message": "q1", "reason": "We cannot help."})
+
+    ask("PUT", "/contexts/refused", {"model": "gpt-5.2", "token_budget": 9_000})
+    for _ in range(4):
+        append(ask, "refused", said("user", "Go on."), said("assistant", "And so on. " * 400))
+    turn = begin("refused", "refused-turn", message=question | {"id": "q1"}, window=window)
+    error = "This model's maximum context length is 4096 tokens."
+    told = ask("POST", turn, {"refusal": {"status": 400, "body": error}, "window": window})
+    assert told["token_budget"] < 4_096
+    ask("POST", turn, {"messages": [answer]})
+
+
 def begin_turn(ask: Ask, context_id: str, token: str, **more: Any) -> str:
     """Returns the path for the turn's writes."""
     ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
@@ -206,6 +250,9 @@ def readable(url: str) -> list[str]:
         "/v1/contexts/agent/context?explain=true",
         "/v1/contexts/diary/context?explain=true",
         "/v1/contexts/summarized/context?at_version=2",
+        "/v1/contexts/requests/context?format=openai&for_seq=2",
+        "/v1/contexts/requests/context?format=openai&for_seq=4",
+        "/v1/contexts/team/messages?user=ben",
         "/v1/contexts/erased/search?q=Answer",
         f"/v1/contexts/fork/files/{sha256(PICTURE).hexdigest()}",
     ]

@@ -34,6 +34,7 @@ from support.releases.freeze import (
     asking,
     begin_turn,
     contexts,
+    keep_requests,
     run_tools,
     said,
     take_turns,
@@ -95,6 +96,8 @@ def write_and_kill(cluster: ReleaseCluster, release: str) -> dict[str, Any]:
     take_turns(ask)
     if release != "0.4":
         run_tools(ask)
+    if release not in ("0.4", "0.5"):
+        keep_requests(ask)
     reads = {path: read(first.url, path) for path in readable(first.url)}
     cluster.kill()
     return reads

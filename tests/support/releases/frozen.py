@@ -48,6 +48,9 @@ class Release:
     def restored_reads(self) -> dict[str, Any]:
         """By path: the responses that a restore must give again."""
         reads = self.json("reads").items()
+        for _, each in reads:
+            if isinstance(each, dict) and each.get("turn"):
+                each["turn"].pop("approved", None)  # The call may have run since, so none stays.
         return {path: each for path, each in reads if QUOTING not in path or "/messages" in path}
 
     def unpack(self, name: str, parent: Path) -> Path:
