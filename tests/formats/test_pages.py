@@ -84,13 +84,16 @@ declare const instructions: string;
 declare const tools: OpenAI.ChatCompletionTool[];
 declare function runTools(calls: { id: string }[]): Promise<object[]>;
 """
-DECLARED_FOR_ROUTE = 'declare const instructions: string, tools: import("ai").ToolSet;\n'
+DECLARED_FOR_ROUTE = """
+declare const instructions: string, tools: import("ai").ToolSet;
+declare function currentUser(): Promise<string>;
+"""
 
 
 @pytest.mark.full
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
     reading = block_with("chat.history(", "docs/api/streams.md")
-    route = block_with("return resume(", "docs/clients/typescript.md")
+    route = block_with("resume(chat)", "docs/clients/typescript.md")
     steps = block_with("withWindow(", "docs/clients/frameworks.md")
     (app / "chat.ts").write_text(STEP + DECLARED + TURN + reading)
     (app / "route.ts").write_text(DECLARED_FOR_ROUTE + route)

@@ -88,11 +88,18 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     doStream: async () => ({ stream: simulateReadableStream({ chunks, chunkDelayInMs: 10 }) }),
   });
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
-  const routes = example("return resume(", "clients/typescript.md");
-  const { DELETE, GET, POST } = await run("route", `let instructions, tools; ${routes}`);
+  const routes = example("resume(chat)", "clients/typescript.md");
+  const { DELETE, GET, POST, session } = await run(
+    "route",
+    `export const session = { user: "mia" };
+     let instructions, tools, currentUser = () => session.user; ${routes}`,
+  );
 
   const id = `route-${Date.now()}`;
-  await store.context(id).append({ role: "system", content: "Be brief." });
+  const params = Promise.resolve({ id });
+  assert.equal((await GET(new Request("http://page"), { params })).status, 204);
+  const metadata = { user: "mia" };
+  await store.context(id, { metadata }).append({ role: "system", content: "Be brief." });
   for (const isClosed of [false, true]) {
     const parts = [{ type: "text", text: "Where is my order?" }];
     const message = { id: `m-${isClosed}`, role: "user", parts };
@@ -101,9 +108,13 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     if (isClosed) await response.body.cancel();
     else assert.match(await response.text(), /way/);
   }
-  const params = Promise.resolve({ id });
   await (await GET(new Request("http://page"), { params })).text(); // until it is complete
   assert.equal((await DELETE(new Request("http://page"), { params })).status, 204);
+  session.user = "eve";
+  for (const route of [POST, GET, DELETE]) {
+    const request = new Request("http://page", { method: "POST", body: JSON.stringify({ id }) });
+    assert.equal((await route(request, { params })).status, 403);
+  }
   const { messages } = await store.context(id).page({ format: "ai-sdk" });
   assert.deepEqual(
     messages.map(({ role, parts }) => [role, parts.at(-1).text]),
