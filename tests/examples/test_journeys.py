@@ -36,12 +36,19 @@ def home(user: User):
 
 
 @pytest.fixture(scope="module")
-def nextjs() -> None:
-    """The built example. Its packages also have the driver for the browser."""
-    if lacking := [name for name in ("chromium", "nginx") if not shutil.which(name)]:
-        skip_outside_ci(f"{lacking[0]} is not installed")
+def browser() -> None:
+    """The packages of the example have the driver for the browser."""
+    if not shutil.which("chromium"):
+        skip_outside_ci("chromium is not installed")
     if missing := build_client() or install(NEXTJS) or install(EXAMPLE):
         skip_outside_ci(missing)
+
+
+@pytest.fixture(scope="module")
+def nextjs(browser: None) -> None:
+    """The built example."""
+    if not shutil.which("nginx"):
+        skip_outside_ci("nginx is not installed")
     built = npm("run", "build", folder=NEXTJS, NEXT_TELEMETRY_DISABLED="1")
     assert built.returncode == 0, built.stdout
 
@@ -56,6 +63,11 @@ def test_no_text_is_lost_or_sent_twice(nextjs: None, site: str, tmp_path: Path) 
 @pytest.mark.parametrize("site", ["python", "nextjs"])
 def test_the_examples_are_fit_to_copy(nextjs: None, site: str, tmp_path: Path) -> None:
     travel(PAGES / "examples.mjs", site, tmp_path)
+
+
+@pytest.mark.timeout(400)
+def test_an_unsent_photo_survives_a_reload(browser: None, tmp_path: Path) -> None:
+    travel(PAGES / "unsent-files.mjs", "", tmp_path)
 
 
 def travel(journeys: Path, site: str, tmp_path: Path) -> None:

@@ -270,17 +270,57 @@ function changed(page, id, change) {
   return { ...page, messages: page.messages.map((each) => each.id === id ? change(each) : each) };
 }
 
+// src/frameworks/unsent-files.ts
+var DATABASE = "contextstore";
+var STORE = "questions";
+async function keepFiles(key, kept) {
+  return await transact("readwrite", (store) => store.put(kept, key)) !== void 0;
+}
+function keptFiles(key) {
+  return transact("readonly", (store) => store.get(key));
+}
+function removeFiles(key) {
+  return transact("readwrite", (store) => store.delete(key));
+}
+async function removeOrphans(hasItem) {
+  const keys = await transact("readonly", (store) => store.getAllKeys()) ?? [];
+  const orphans = keys.map(String).filter((key) => !hasItem(key));
+  await Promise.all(orphans.map(removeFiles));
+}
+function transact(mode, ask) {
+  const done = new Promise((resolve, reject) => {
+    const opening = window.indexedDB.open(DATABASE);
+    opening.onupgradeneeded = () => opening.result.createObjectStore(STORE);
+    opening.onerror = reject;
+    opening.onsuccess = () => {
+      try {
+        const transaction = opening.result.transaction(STORE, mode);
+        const request = ask(transaction.objectStore(STORE));
+        transaction.oncomplete = () => resolve(request.result);
+        transaction.onabort = reject;
+      } catch (error) {
+        reject(error);
+      } finally {
+        opening.result.close();
+      }
+    };
+  });
+  return done.catch(() => void 0);
+}
+
 // src/frameworks/unsent.ts
 var PREFIX = "contextstore:";
 var USER_KEY = `${PREFIX}user`;
 var LATE_MS = 4e3;
 var FILES_LOST = "Its files were too large to keep, so it would be sent without them.";
-function signOut(user) {
-  for (const [key] of itemsOf(`${user}`)) announce(key, null);
+async function signOut(user) {
+  const removals = itemsOf(`${user}`).map(([key]) => forget(key));
   announce(USER_KEY, "");
+  await Promise.all(removals);
 }
-function forgetChat(user, url) {
-  for (const [key, name] of itemsOf(`${user}`)) if (name[1] === url) announce(key, null);
+async function forgetChat(user, url) {
+  const items = itemsOf(`${user}`).filter(([, name]) => name[1] === url);
+  await Promise.all(items.map(([key]) => forget(key)));
 }
 function typedChats(user) {
   const entries = itemsOf(`${user}`).flatMap(([key, [, url]]) => {
@@ -306,10 +346,13 @@ var Typed = class {
   user;
   /** The ids of the questions that have an item. */
   saved = /* @__PURE__ */ new Set();
+  /** The page's stored messages, for a question whose files are loaded after them. */
+  stored = [];
   /** Save what is only in memory, and load what this user has left. Nothing is sent. */
   open(user) {
     if (this.user === void 0) {
       this.user = user;
+      void removeOrphans((key) => read(key) !== null);
       for (const [id, text] of Object.entries(this.drafts)) this.addToDraft(id, text);
       for (const each of this.pending) if (each.status !== "sent") this.save(each);
     }
@@ -321,13 +364,16 @@ var Typed = class {
   noteItem(key, status) {
     const [user, url, kind, id = ""] = nameOf(key) ?? [];
     if (user === void 0 || user !== this.user || url !== this.url) return;
-    const item = JSON.parse(read(key) ?? "null");
+    const item = itemAt(key);
     this.chatExists ||= Boolean(item?.chatExists);
     if (kind === "draft") {
       this.drafts = { ...this.drafts, [id]: item?.text ?? "" };
       this.onChange();
     } else if (!item?.question) {
       this.remove(id);
+    } else if (item.files) {
+      this.saved.add(id);
+      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, status });
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
@@ -378,6 +424,7 @@ var Typed = class {
   }
   /** Remove the questions that are among these stored messages. Their responses may be lost. */
   settle(stored) {
+    this.stored = stored;
     for (const { message, isEdit } of this.pending) {
       const found = stored.findLast(({ id }) => id === message.id);
       const isSame = found && contentOf(found, isEdit) === contentOf(message, isEdit);
@@ -388,11 +435,25 @@ var Typed = class {
     this.chatExists = false;
     for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
     for (const { message } of this.pending) this.remove(message.id);
+    for (const id of this.saved) this.unsave(id);
   }
   /** A field is empty until its draft is loaded, so what was typed by then does not replace it. */
   addToDraft(id, text) {
     const { text: old = "" } = JSON.parse(read(this.keyOf("draft", id)) ?? "{}");
     this.setDraft(id, text.startsWith(old) ? text : [old, text].filter(Boolean).join(" "));
+  }
+  hasFiles({ message, at }) {
+    const known = this.find(message.id);
+    return known?.at === at && known.message.parts.some(isFile);
+  }
+  /** List a question only once its files are read, so that it is not sent without them. */
+  async loadFiles(key, question) {
+    const kept = await keptFiles(key);
+    const { message, at } = question;
+    if (itemAt(key)?.question?.at !== at || this.hasFiles(question)) return;
+    if (kept?.at === at) this.put({ ...question, message: { ...message, parts: kept.parts } });
+    else if (this.find(message.id)?.at !== at) this.put({ ...question, error: FILES_LOST });
+    this.settle(this.stored);
   }
   put(question) {
     const { id } = question.message;
@@ -404,14 +465,27 @@ var Typed = class {
     setTimeout(markLate, lateMs(question.message));
   }
   save(question) {
-    const { message } = question;
-    const parts = message.parts.filter(({ type }) => type !== "file");
-    const withoutFiles = { ...question, message: { ...message, parts }, error: FILES_LOST };
-    const write2 = (form) => this.write("question", message.id, { question: form });
-    if (write2(question) || write2(withoutFiles)) this.saved.add(message.id);
+    const { id } = question.message;
+    if (this.write("question", id, { question }) || this.saveApart(question)) this.saved.add(id);
+  }
+  /** Write an item without the question's files, and begin to store those. */
+  saveApart(question) {
+    const { message, at } = question;
+    const parts = message.parts.filter((part) => !isFile(part));
+    const withoutFiles = { ...question, message: { ...message, parts } };
+    if (!this.write("question", message.id, { question: withoutFiles, files: "due" })) return false;
+    const key = this.keyOf("question", message.id);
+    void keepFiles(key, { at, parts: message.parts }).then((isKept) => {
+      const item = itemAt(key);
+      if (isKept && item?.question?.at === at)
+        write(key, JSON.stringify({ ...item, files: "kept" }));
+    });
+    return true;
   }
   unsave(id) {
-    if (this.saved.delete(id)) this.write("question", id, null);
+    if (!this.saved.delete(id)) return;
+    this.write("question", id, null);
+    void removeFiles(this.keyOf("question", id));
   }
   write(kind, id, value) {
     if (this.user === void 0) return false;
@@ -429,6 +503,12 @@ function contentOf({ parts }, withFiles) {
   const compared = parts.filter(({ type }) => withFiles || type !== "file");
   return JSON.stringify(compared.map(({ type, text, filename }) => [type, text, filename]));
 }
+function isFile({ type }) {
+  return type === "file";
+}
+function itemAt(key) {
+  return JSON.parse(read(key) ?? "null");
+}
 function read(key) {
   try {
     return window.localStorage.getItem(key);
@@ -444,6 +524,10 @@ function write(key, value) {
   } catch {
     return false;
   }
+}
+function forget(key) {
+  announce(key, null);
+  return removeFiles(key);
 }
 function announce(key, newValue) {
   write(key, newValue);

@@ -2,11 +2,12 @@
  * Keeps what a user has typed until the store has it: drafts, and questions on their way.
  *
  * Each has an item of its own in `localStorage`, so tabs share them and none overwrites another's.
- * The item's key names the user and the chat.
+ * The item's key names the user and the chat. Files that do not fit there are kept in IndexedDB.
  */
 
 import type { UIMessage } from "ai";
 import { NO_CONNECTION } from "./route.js";
+import { keepFiles, keptFiles, removeFiles, removeOrphans } from "./unsent-files.js";
 
 const PREFIX = "contextstore:";
 /** The item that has the user whom a route has last served in this browser. */
@@ -35,20 +36,27 @@ export interface Pending {
 interface Item {
   question?: Pending;
   text?: string;
+  /** Set if the question lacks its files. Their change to `kept` tells the other tabs to read them. */
+  files?: "due" | "kept";
   chatExists: boolean;
 }
 
 type Name = [user: string, url: string, kind: "draft" | "question", id: string];
 
-/** Remove all that a user has typed in this browser, and empty their open pages. */
-export function signOut(user: string | number): void {
-  for (const [key] of itemsOf(`${user}`)) announce(key, null);
+/**
+ * Remove all that a user has typed in this browser, and empty their open pages. Await it before you
+ * leave the page, because large files take a moment.
+ */
+export async function signOut(user: string | number): Promise<void> {
+  const removals = itemsOf(`${user}`).map(([key]) => forget(key));
   announce(USER_KEY, "");
+  await Promise.all(removals);
 }
 
 /** Remove what a user has typed in the chat with this live route. Call it after a delete. */
-export function forgetChat(user: string | number, url: string): void {
-  for (const [key, name] of itemsOf(`${user}`)) if (name[1] === url) announce(key, null);
+export async function forgetChat(user: string | number, url: string): Promise<void> {
+  const items = itemsOf(`${user}`).filter(([, name]) => name[1] === url);
+  await Promise.all(items.map(([key]) => forget(key)));
 }
 
 /**
@@ -75,6 +83,8 @@ export class Typed {
   private user: string | undefined;
   /** The ids of the questions that have an item. */
   private readonly saved = new Set<string>();
+  /** The page's stored messages, for a question whose files are loaded after them. */
+  private stored: UIMessage[] = [];
 
   constructor(
     private readonly url: string,
@@ -85,6 +95,7 @@ export class Typed {
   open(user: string): void {
     if (this.user === undefined) {
       this.user = user;
+      void removeOrphans((key) => read(key) !== null);
       for (const [id, text] of Object.entries(this.drafts)) this.addToDraft(id, text);
       for (const each of this.pending) if (each.status !== "sent") this.save(each);
     }
@@ -97,13 +108,16 @@ export class Typed {
   noteItem(key: string, status: "sending" | "unsent"): void {
     const [user, url, kind, id = ""] = nameOf(key) ?? [];
     if (user === undefined || user !== this.user || url !== this.url) return;
-    const item: Item | null = JSON.parse(read(key) ?? "null");
+    const item = itemAt(key);
     this.chatExists ||= Boolean(item?.chatExists);
     if (kind === "draft") {
       this.drafts = { ...this.drafts, [id]: item?.text ?? "" };
       this.onChange();
     } else if (!item?.question) {
       this.remove(id);
+    } else if (item.files) {
+      this.saved.add(id);
+      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, status });
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
@@ -163,6 +177,7 @@ export class Typed {
 
   /** Remove the questions that are among these stored messages. Their responses may be lost. */
   settle(stored: UIMessage[]): void {
+    this.stored = stored;
     for (const { message, isEdit } of this.pending) {
       const found = stored.findLast(({ id }) => id === message.id);
       // A new question may have lost its files here, but an edit may change only those.
@@ -175,6 +190,7 @@ export class Typed {
     this.chatExists = false;
     for (const id of Object.keys(this.drafts)) this.setDraft(id, "");
     for (const { message } of this.pending) this.remove(message.id);
+    for (const id of this.saved) this.unsave(id); // Its files are still being loaded.
   }
 
   /** A field is empty until its draft is loaded, so what was typed by then does not replace it. */
@@ -182,6 +198,21 @@ export class Typed {
     const { text: old = "" }: Partial<Item> = JSON.parse(read(this.keyOf("draft", id)) ?? "{}");
     // A browser may have restored the field itself.
     this.setDraft(id, text.startsWith(old) ? text : [old, text].filter(Boolean).join(" "));
+  }
+
+  private hasFiles({ message, at }: Pending): boolean {
+    const known = this.find(message.id);
+    return known?.at === at && known.message.parts.some(isFile);
+  }
+
+  /** List a question only once its files are read, so that it is not sent without them. */
+  private async loadFiles(key: string, question: Pending): Promise<void> {
+    const kept = await keptFiles(key);
+    const { message, at } = question;
+    if (itemAt(key)?.question?.at !== at || this.hasFiles(question)) return;
+    if (kept?.at === at) this.put({ ...question, message: { ...message, parts: kept.parts } });
+    else if (this.find(message.id)?.at !== at) this.put({ ...question, error: FILES_LOST });
+    this.settle(this.stored);
   }
 
   private put(question: Pending): void {
@@ -195,16 +226,30 @@ export class Typed {
   }
 
   private save(question: Pending): void {
-    const { message } = question;
-    // A browser has about 5 MB for an app, so a large file may have to stay in memory only.
-    const parts = message.parts.filter(({ type }) => type !== "file");
-    const withoutFiles = { ...question, message: { ...message, parts }, error: FILES_LOST };
-    const write = (form: Pending) => this.write("question", message.id, { question: form });
-    if (write(question) || write(withoutFiles)) this.saved.add(message.id);
+    const { id } = question.message;
+    // Only `localStorage` is written at once, but it has about 5 MB for an app.
+    if (this.write("question", id, { question }) || this.saveApart(question)) this.saved.add(id);
+  }
+
+  /** Write an item without the question's files, and begin to store those. */
+  private saveApart(question: Pending): boolean {
+    const { message, at } = question;
+    const parts = message.parts.filter((part) => !isFile(part));
+    const withoutFiles = { ...question, message: { ...message, parts } };
+    if (!this.write("question", message.id, { question: withoutFiles, files: "due" })) return false;
+    const key = this.keyOf("question", message.id);
+    void keepFiles(key, { at, parts: message.parts }).then((isKept) => {
+      const item = itemAt(key);
+      if (isKept && item?.question?.at === at)
+        write(key, JSON.stringify({ ...item, files: "kept" }));
+    });
+    return true;
   }
 
   private unsave(id: string): void {
-    if (this.saved.delete(id)) this.write("question", id, null);
+    if (!this.saved.delete(id)) return;
+    this.write("question", id, null);
+    void removeFiles(this.keyOf("question", id));
   }
 
   private write(kind: Name[2], id: string, value: Omit<Item, "chatExists"> | null): boolean {
@@ -229,6 +274,14 @@ function contentOf({ parts }: UIMessage, withFiles: boolean): string {
   return JSON.stringify(compared.map(({ type, text, filename }: any) => [type, text, filename]));
 }
 
+function isFile({ type }: UIMessage["parts"][number]): boolean {
+  return type === "file";
+}
+
+function itemAt(key: string): Item | null {
+  return JSON.parse(read(key) ?? "null");
+}
+
 /** Returns null also if the user has blocked the storage. */
 export function read(key: string): string | null {
   try {
@@ -247,6 +300,12 @@ export function write(key: string, value: string | null): boolean {
   } catch {
     return false;
   }
+}
+
+/** Remove an item with its files, from all pages. */
+function forget(key: string): Promise<void> {
+  announce(key, null);
+  return removeFiles(key);
 }
 
 /** Write an item, and tell the pages of this tab. A browser tells only the other tabs. */
