@@ -77,13 +77,37 @@ def test_h11_an_ask_that_may_have_run_the_windows_tools_is_not_called_again(stor
     tools = [{"type": "function", "function": {"name": "pay", "parameters": {"type": "object"}}}]
     chat = store.context(f"offered-{how}-{runs_tools}", tools=tools)
     choice = {"message": {"role": "assistant", "content": None}, "finish_reason": "content_filter"}
-    refusal = {"choices": [choice]} if how == "finish_reason" else Refused("content_filter")
+    error = Refused("content_filter", has_request=False)
+    refusal = {"choices": [choice]} if how == "finish_reason" else error
     options = {"run_tool": print} if runs_tools else {}
     chat.respond(question(1), Model(refusal), **options).result()
 
     chat.respond(question(2), model := Model(refusal), **options).result()
 
     assert len(model.windows) == (2 if runs_tools else 1)
+
+
+@pytest.mark.parametrize("text", [TOO_LONG, "Input is too long."])
+def test_h11_without_evidence_a_lower_budget_is_for_the_next_question(store, text):
+    known, chat = [filled(store.context(f"{at}-{len(text)}", budget=20_000)) for at in "ab"]
+    budget = known.respond(question(1), Model(Refused(text))).result().token_budget
+    model = Model(Refused(text, has_request=False))
+
+    answers = [chat.respond(question(at), model).result() for at in (1, 2)]
+
+    assert [each.ending for each in answers] == ["failed", "completed"]
+    assert [each.token_budget for each in model.windows] == [20_000, budget]
+
+
+def test_without_evidence_a_refused_question_does_not_block_its_chat(chat):
+    def ask(window):
+        if "poison" in seen_in(window):
+            raise Refused("content_filter", has_request=False)
+        return "Fine."
+
+    answers = [chat.respond(question(*at), ask).result() for at in enumerate(["poison", "Hi"])]
+
+    assert [(each.ending, each.hidden) for each in answers] == [("failed", ()), ("completed", (1,))]
 
 
 def test_h11_a_framework_that_has_yielded_a_call_is_not_run_again(store):

@@ -273,6 +273,7 @@ class AsyncResponder:
                 stack.push_async_callback(given.aclose)
             if not hasattr(given, "__aiter__"):
                 return _whole(given)
+            work.output.stream = given
             items = _raw_items(given) if is_untouched(given) else aiter(given)
             with _unless_cut(work.output):
                 async for item in items:
@@ -433,6 +434,7 @@ class Responder:
                 stack.callback(given.close)
             if not hasattr(given, "__next__"):
                 return _whole(given)
+            work.output.stream = given
             stack.enter_context(job.turn.lease.stopping.calling(lambda: _hang_up(given)))
             job.turn.lease.check_running()
             with _unless_cut(work.output):

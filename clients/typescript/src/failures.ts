@@ -1,6 +1,6 @@
 /** Says why an answer has failed. An exception's own text may have secrets, so it is only logged. */
 
-import type { Refusal } from "./api.js";
+import type { Refusal as Sent } from "./api.js";
 import { BrokenStream, ContextStoreError } from "./errors.js";
 
 const CHARS_MAX = 2_000;
@@ -69,6 +69,13 @@ export class FrameworkError extends Error {
 /** A symbol, so that JSON leaves it out of a request. */
 export const ERROR_TYPE = Symbol();
 
+/** Marks a refusal whose request ends with a tool's result. */
+export const FOLLOWS_TOOLS = Symbol();
+const TOOL_RESULT =
+  /"role":"tool"|"type":"(tool_result|\w+_call_output)"|"(functionResponse|toolResult)":/;
+
+export type Refusal = Sent & { [FOLLOWS_TOOLS]?: boolean };
+
 /** The reason for the user as `error`, and that for whoever runs the app as `cause`. */
 export interface Failure {
   error?: string;
@@ -108,7 +115,9 @@ export function refusalIn(error: any): Refusal | undefined {
     const status = event ? 200 : (statusOf(each) ?? 0);
     if (!event && (status < 400 || status >= 500)) continue;
     const body = event ?? each.responseBody ?? JSON.stringify(each.error) ?? `${each.message}`;
-    return { status, body: body.slice(0, BODY_CHARS_MAX) };
+    const { messages, input, contents } = each.requestBodyValues ?? {};
+    const last = JSON.stringify((messages ?? input ?? contents)?.at?.(-1) ?? "");
+    return { status, body: body.slice(0, BODY_CHARS_MAX), [FOLLOWS_TOOLS]: TOOL_RESULT.test(last) };
   }
   return undefined;
 }

@@ -170,6 +170,30 @@ test("the sources are those that the model has read after a lower budget", async
   }
 });
 
+for (const hasPaid of [false, true]) {
+  test(`a callback is ${hasPaid ? "not " : ""}called again after a refusal of its own loop`, async () => {
+    const chat = newChat({ budget: 20_000 });
+    await send(chat, "word ".repeat(5_000)).ended;
+    const responseBody = "prompt is too long: 5000 tokens > 3000 maximum";
+    const requestBodyValues = { messages: [{ role: hasPaid ? "tool" : "user" }] };
+    const refused = { message: "Too long.", url: "", statusCode: 400, responseBody };
+    let count = 0;
+    const ask = (input, writer) => {
+      count++;
+      const execute = async () => {
+        if (count === 1) throw new ai.APICallError({ ...refused, requestBodyValues });
+      };
+      return ai.createUIMessageStream({ execute, onError: writer.onError });
+    };
+    const message = { id: "q", role: "user", parts: [{ type: "text", text: "Pay." }] };
+
+    await (await respond(chat, { message }, ask, { onError: () => "Failed." })).text();
+
+    assert.equal(count, hasPaid ? 1 : 2);
+    assert.ok((await chat.info()).token_budget < 3_000);
+  });
+}
+
 test("the fields of a database row do not fail the answer", async () => {
   const chat = newChat({ budget: 100_000 });
   const metadata = { row: 7n, at: new Date(0), score: NaN };

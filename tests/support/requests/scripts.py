@@ -2,11 +2,15 @@
 
 import json
 
+import httpx
+
 
 class Refused(Exception):
-    """Looks like an error of OpenAI's or Anthropic's SDK."""
+    """Looks like an error of OpenAI's or Anthropic's SDK, or without its request, of Boto."""
 
-    def __init__(self, message, status_code=400):
+    def __init__(self, message, status_code=400, has_request=True):
+        if has_request:
+            self.request = httpx.Request("POST", "http://model.invalid", json={"input": ["Hi"]})
         self.status_code, self.body = status_code, {"error": {"message": message}}
 
 

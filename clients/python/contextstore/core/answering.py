@@ -16,7 +16,7 @@ from contextstore.core.exchange import Steps, logger
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
 from contextstore.core.passages import Passages, as_json
-from contextstore.core.refusals import AskAgain, follows_tools, refusal_in
+from contextstore.core.refusals import AskAgain, refusal_in
 from contextstore.core.responses import ToolCall, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
@@ -207,10 +207,7 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
         return False
     except Exception as error:
         yield output.hand_in_results()
-        refusal = None if output.has_begun or turn.state != "running" else refusal_in(error)
-        if refusal is None or (not runs_tools and follows_tools(error, output.may_hide_calls)):
-            raise
-        if (yield turn.report_refusal(refusal, job.read)):
+        if (yield output.may_ask_again(refusal_in(error), error)):
             return False
         raise
     return True

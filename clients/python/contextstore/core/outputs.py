@@ -27,7 +27,7 @@ from contextstore.core.items import (
 )
 from contextstore.core.messages import JsonObject, extract_messages, json_value
 from contextstore.core.raw_streams import MoreText
-from contextstore.core.refusals import AskAgain, refusal_by
+from contextstore.core.refusals import AskAgain, follows_tools, refusal_by
 from contextstore.core.refused_results import size_of
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RunningCalls, running_ids
@@ -53,6 +53,8 @@ class Output:
         has_own_tools: bool,
         is_resuming: bool,
     ) -> None:
+        self.stream: object = None
+        """What `ask` has returned, if it streams."""
         self._read = read
         self._has_own_tools = has_own_tools
         """Whether the window offers tools that `respond` does not run."""
@@ -90,10 +92,20 @@ class Output:
         has_output = has_steps or any(map(_is_output, draft.parts))
         return self._is_resuming or self._has_stored or has_output
 
-    @property
-    def may_hide_calls(self) -> bool:
-        """Whether `ask` may have run tools without yielding their calls. UI chunks show each."""
-        return self._has_own_tools and self._ui is None
+    def may_ask_again(self, refusal: JsonObject | None, error: Exception | None) -> Steps[bool]:
+        """Report a refusal, unless `ask` may have run a tool. Returns whether to call it again."""
+        if refusal is None or self.has_begun or self._turn.state != "running":
+            return False
+        has_run_tools = False if self._runs_tools else follows_tools(error, self.stream)
+        if has_run_tools is None and self._ui is not None:  # UI chunks show each call.
+            has_run_tools = False
+        if has_run_tools is None and not self._has_own_tools:
+            # A lower budget lasts until the next question. A trial ends with its turn, so without
+            # another call, a message that the provider refuses would fail every later answer.
+            return (yield from self._turn.begin_trial(refusal))
+        return has_run_tools is False and (
+            yield from self._turn.report_refusal(refusal, self._read)
+        )
 
     def add_quickly(self, item: Any) -> bool:
         """Add more of the text that goes with the heartbeats, which takes no request. Returns False
@@ -242,8 +254,7 @@ class Output:
 
     def _check_not_refused(self) -> Steps[None]:
         """Raise `AskAgain` if the finish reason is a refusal that another window may mend."""
-        refusal = None if self.has_begun or self.may_hide_calls else refusal_by(self._reasons)
-        if refusal is not None and (yield from self._turn.report_refusal(refusal, self._read)):
+        if (yield from self.may_ask_again(refusal_by(self._reasons), None)):
             raise AskAgain
 
     def _finish_messages(self) -> Steps[None]:

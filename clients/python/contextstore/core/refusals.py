@@ -41,16 +41,21 @@ def refusal_in(error: object) -> JsonObject | None:
     return None
 
 
-def follows_tools(error: object, default: bool) -> bool:
+def follows_tools(error: object, stream: object) -> bool | None:
     """Whether the refused request ends with a tool's result. An `ask` that yields nothing until its
-    end may have run tools of its own, and only that request tells. Returns `default` if the error
-    does not have the request."""
-    for each in _causes(error):
+    end may have run tools of its own, and only that request tells. Returns None if neither the
+    error nor the SDK's stream that `ask` has returned has the request."""
+    for each in (*_causes(error), stream):
         with suppress(AttributeError, LookupError, RuntimeError, TypeError, ValueError):
-            sent = json.loads(each.response.request.content)
+            sent = json.loads(_request(each).content)
             items = sent.get("messages") or sent.get("input") or sent["contents"]
             return bool(_TOOL_RESULT.search(json.dumps(items[-1])))
-    return default
+    return None
+
+
+def _request(source: Any) -> Any:
+    """OpenAI's error for an event of its stream has no response."""
+    return getattr(source, "response", source).request
 
 
 def _status(error: Any) -> object:

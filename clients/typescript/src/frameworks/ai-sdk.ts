@@ -356,7 +356,7 @@ async function callModel<TOOLS extends ToolSet>(
     const given = passages.length ? await writer.givePassages(passages) : undefined;
     own.setSources(given?.sources);
     own.onRefusal = async (refusal) => {
-      if (!writer.mayAskAgain(own.stepCount)) return false;
+      if (!writer.mayAskAgain(own.stepCount, refusal)) return false;
       let step = await writer.changeWindow({ refusal });
       if (!step?.ask_again) return false;
       if (step.token_budget && passages.length) {

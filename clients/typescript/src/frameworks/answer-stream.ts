@@ -1,8 +1,7 @@
 /** Joins all that an app writes and merges into one stream of the answer's chunks. */
 
 import { createUIMessageStream, type UIMessageChunk, type UIMessageStreamWriter } from "ai";
-import type { Refusal } from "../api.js";
-import { refusalIn } from "../failures.js";
+import { type Refusal, refusalIn } from "../failures.js";
 import type { ErrorMasks } from "./error-masks.js";
 import { InnerStream } from "./inner-parts.js";
 import { Nesting } from "./nesting.js";

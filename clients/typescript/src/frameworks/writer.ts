@@ -12,7 +12,7 @@ import type { Message, MessageUsage } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
-import { ERROR_TYPE, type Failure, failureOf } from "../failures.js";
+import { ERROR_TYPE, type Failure, failureOf, FOLLOWS_TOOLS, type Refusal } from "../failures.js";
 import { warnOnce } from "../settings.js";
 import type { Step as TurnStep, TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
@@ -102,7 +102,7 @@ export class AnswerWriter {
   /** How many steps have their usage in a finished message, and the usage that the draft came with. */
   private billed: { steps: number; usage?: MessageUsage };
   /** The window that the model has read last. */
-  private window: { version: number };
+  private window: Window<"ai-sdk">;
   /** Whether this worker gives the answer up, because it shuts down. */
   private isLeaving = false;
   private readonly stopListening: () => void;
@@ -199,7 +199,10 @@ export class AnswerWriter {
    * Whether the app's callback may be called again after `stepCount` steps. The store must have
    * given the failed step its window, so that no framework does its finished steps twice.
    */
-  mayAskAgain(stepCount: number): boolean {
+  mayAskAgain(stepCount: number, refusal: Refusal): boolean {
+    // A result that the window lacks is from a tool that the callback has run unseen.
+    const hasResults = this.window.messages.at(-1)?.role === "assistant";
+    if (refusal[FOLLOWS_TOOLS] && !hasResults) return false;
     const { endedCount, isRunning } = this.runs.unguarded;
     return this.askedAt === stepCount && !(endedCount || isRunning || this.signal.aborted);
   }
