@@ -81,11 +81,13 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
    *   blocks no question.
    * @param isBackground - Whether the client runs the answer, and not the app's own code. Its
    *   writes then outlast an outage of the store.
+   * @param steers - Whether a write's window may have questions that have come since the turn began.
    */
   constructor(
     public context: Context,
     private readonly idleMs: number,
     private readonly isBackground = false,
+    private readonly steers = true,
   ) {
     if (!(idleMs > 0)) throw new TypeError("answerMs must be positive.");
     this.live = context.shared.live.forTurn();
@@ -119,6 +121,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
 
   /** Store messages or an ending. Throws `Stopped`, `TurnTaken` or `Conflict` after the turn. */
   async write(body: object, format?: Format, window?: WindowRead): Promise<Step> {
+    if (!this.steers) body = { ...body, steer: false };
     this.keepAlive();
     if (this.role === "streaming") this.role = "writing";
     try {

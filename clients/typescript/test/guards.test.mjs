@@ -72,6 +72,80 @@ test("each question that waits meets its own guard and passages", async () => {
   assert.deepEqual([forbidden, await rejected(chat)], [[], ["Forbidden"]]);
 });
 
+/** A guard in the callback. */
+const before = ({ messages }) => search(JSON.stringify(messages.at(-1)));
+
+for (const [name, stream] of [
+  ["a tool call", {}],
+  ["instructions", { instructions: "Be brief." }],
+]) {
+  test(`a follow-up meets the callback's guard, in an answer with ${name}`, async () => {
+    const chat = newChat();
+    let later;
+    async function pay() {
+      later = send(chat, "Forbidden", { before, stream });
+      await until(async () => (await texts(chat)).includes("Forbidden"));
+      return "Receipt 7";
+    }
+
+    const first = await send(chat, "Pay.", { says: PAYS, pay, before, stream }).ended;
+
+    await later.ended;
+    assert.match(first.requests()[1], /Receipt 7/);
+    assert.doesNotMatch(first.requests().join(), /Forbidden/);
+    assert.deepEqual([later.requests(), await rejected(chat)], [[], ["Forbidden"]]);
+  });
+}
+
+const WAYS_IN = {
+  appended: (chat) => chat.append({ role: "user", content: "Forbidden" }),
+  async "stopped while it waits"(chat) {
+    const { page } = send(chat, "Forbidden");
+    await until(async () => (await texts(chat)).includes("Forbidden"));
+    await chat.stop({ turn: page.messages[0].id });
+  },
+};
+for (const [name, add] of Object.entries(WAYS_IN)) {
+  test(`a later step does not read a question that was ${name}`, async () => {
+    const chat = newChat();
+    const pay = () => add(chat).then(() => "Receipt 7");
+
+    const { requests } = await send(chat, "Pay.", { says: PAYS, pay }).ended;
+
+    assert.match(requests()[1], /Receipt 7/);
+    assert.doesNotMatch(requests()[1], /Forbidden/);
+    assert.match(await nextRequest(chat), /Receipt 7.*Rude answer.*Forbidden/);
+  });
+}
+
+for (const how of ["an approval", "a retry"]) {
+  test(`a follow-up gets its own answer after ${how}`, async () => {
+    const [chat, model] = [newChat(), mockModel([...PAYS])];
+    let later;
+    async function execute() {
+      later = send(chat, "Red?");
+      await until(async () => (await texts(chat)).includes("Red?"));
+      return "Receipt 7";
+    }
+    const tools = { pay: { inputSchema, execute, needsApproval: how === "an approval" } };
+    const failures = how === "a retry" ? [new Error("The provider is down.")] : [];
+    const before = () => assert.ifError(failures.pop());
+    const { page, requests } = await send(chat, "Pay.", { model, tools, before }).ended;
+
+    if (how === "a retry") await page.regenerate();
+    else {
+      const { id } = page.lastMessage.parts.at(-1).approval;
+      await page.addToolApprovalResponse({ id, approved: true });
+      await page.sendMessage();
+    }
+
+    await later.ended;
+    assert.match(requests()[1], /Receipt 7/);
+    assert.doesNotMatch(requests().join(), /Red/);
+    assert.match(later.requests()[0], /Rude answer.*Red/);
+  });
+}
+
 test("only Rejected in the callback hides an earlier question without an answer", async () => {
   const fail = () => assert.fail("The provider is down.");
   const guards = [{ passages: search }, { before: () => search("Forbidden") }];

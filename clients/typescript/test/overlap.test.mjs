@@ -22,11 +22,11 @@ const joinText = ({ parts }) => parts.map((/** @type {any} */ part) => part.text
 /** @param {any} chat */
 const texts = async (chat) => (await chat.window("ai-sdk")).messages.map(joinText);
 
-/** @type {(chat: any, model: any, body: object, tools?: any) => Promise<Response>} */
-function post(chat, model, body, tools) {
+/** @type {(chat: any, model: any, body: object, tools?: any, steer?: boolean) => Promise<Response>} */
+function post(chat, model, body, tools, steer) {
   const options = { stopWhen: isStepCount(20), toolApproval: { refund: "user-approval" } };
   const ask = (/** @type {any} */ window) => streamText({ model, ...options, ...window });
-  return respond(chat, body, ask, { tools });
+  return respond(chat, body, ask, { tools, steer });
 }
 
 /**
@@ -165,7 +165,7 @@ test("an approval takes effect although an earlier answer grows", async () => {
   assert.match(await (await post(chat, model, { message }, tools)).text(), /Paid\..*Done\./s);
 });
 
-test("the next step of an answer reads a question that has come, and answers it too", async () => {
+test("with steer, the next step reads a question that has come, and answers it too", async () => {
   const chat = newChat();
   const model = mockModel([{ toolName: "weather" }, "Warm, and dry."]);
   /** @type {any} */
@@ -176,7 +176,7 @@ test("the next step of an answer reads a question that has come, and answers it 
   };
   const tools = { weather: tool({ inputSchema, execute }) };
 
-  const first = await (await post(chat, model, { message: said("Warm?") }, tools)).text();
+  const first = await (await post(chat, model, { message: said("Warm?") }, tools, true)).text();
 
   for (const text of [first, await second.text()]) assert.match(text, /dry\..*finish/s);
   const roles = model.doStreamCalls[1].prompt.map(({ role }) => role);

@@ -100,6 +100,11 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   branches?: boolean;
   /** With `stop`, a new question stops the answer that is being written instead of waiting. */
   ifBusy?: "wait" | "stop";
+  /**
+   * Whether the model reads a follow-up after its next tool call, and answers it too. Your callback
+   * does not get that question, so check it before you call `respond`. By default it waits.
+   */
+  steer?: boolean;
   /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
   answerMs?: number;
   /**
@@ -129,6 +134,7 @@ const OWN_OPTIONS = [
   "tools",
   "branches",
   "ifBusy",
+  "steer",
   "answerMs",
   "safeTools",
   "finalTools",
@@ -234,7 +240,7 @@ async function start<TOOLS extends ToolSet>(
   const tools = typeof options.tools === "function" ? options.tools(own.writer) : options.tools;
   checkSettings(chat, tools);
   const context = withCall(chat, { tools: await definitionsOf(tools) });
-  const turn = new TurnCalls(context, options.answerMs ?? 600_000, true);
+  const turn = new TurnCalls(context, options.answerMs ?? 600_000, true, options.steer ?? false);
   const takeover = isTakeover ? (request as Takeover) : undefined;
   const posted = isTakeover ? {} : (request as ChatRequest);
   const id = (options.generateMessageId ?? generateId)();

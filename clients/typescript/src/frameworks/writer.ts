@@ -483,7 +483,11 @@ export class AnswerWriter {
     this.signal.throwIfAborted();
     if (!saved) return {};
 
-    const window: Window<"ai-sdk"> = saved.window ?? (await chat.window("ai-sdk"));
+    // The chat's own window would have the questions that wait.
+    const window: Window<"ai-sdk"> | undefined =
+      saved.window ?? (await this.changeWindow({}))?.window;
+    this.signal.throwIfAborted();
+    if (!window) throw new Error("The store has no window for the answer's next step.");
     this.window = window;
     this.askedAt = this.listed.length;
     const messages = withoutNewSteering(window.messages);

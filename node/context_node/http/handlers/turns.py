@@ -402,6 +402,7 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         passages=body.passages,
         refusal=body.refusal,
         may_need_approval=body.may_need_approval,
+        steers=body.steer,
     )
 
 

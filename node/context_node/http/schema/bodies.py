@@ -299,6 +299,9 @@ class WriteBody(CallBody, frozen=True):
     """Whether the last message is not finished, and is saved as the draft. A message with an id can
     also say so itself."""
     window: WindowBody | None = None
+    steer: bool = True
+    """Whether `window` may have questions that have come since the turn began. If false, those that
+    wait get the next turn. Say so in each of the turn's writes."""
     finish_reason: Reason | Annotated[list[Reason], Meta(max_length=8)] | None = None
     """The provider's reason for ending the output, such as `max_tokens`. It sets the ending, and
     decides whether the calls may run. If the response has several reasons, give all."""

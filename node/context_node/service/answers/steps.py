@@ -59,6 +59,8 @@ class Change:
     joining: int = 0
     """How many of the waiting questions the model reads after this write. The turn answers those
     too."""
+    steers: bool = True
+    """Whether the writer's windows may have had questions that came after the turn began."""
 
 
 @dataclass(frozen=True, slots=True)

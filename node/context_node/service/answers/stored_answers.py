@@ -211,15 +211,16 @@ class StoredAnswers:
         branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
         return self.ref.is_hidden(asked) or any(asked <= each and each in branch for each in erased)
 
-    async def unread_questions(self) -> list[int]:
+    async def unread_questions(self, steers: bool) -> list[int]:
         """Return the questions that the running turn's model must not read, in order: those that
-        wait, those that were appended after its draft, and the later ones of other people."""
+        wait, those that were appended after its draft, and the later ones of other people. Unless
+        its writer `steers`, it reads no later question at all."""
         meta, turn = self.ref.meta, self.ref.turn
         unread = {each.seq for each in turn.waiting}
         for seq, _ in meta.history.questions:
             if seq <= turn.last.seq or seq not in meta.branch or seq in unread:
                 continue
-            if 0 < turn.draft_seq < seq or await self._is_foreign(seq, turn.last.seq):
+            if not steers or 0 < turn.draft_seq < seq or await self._is_foreign(seq, turn.last.seq):
                 unread.add(seq)
         return sorted(unread)
 

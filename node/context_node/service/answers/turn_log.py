@@ -179,7 +179,7 @@ class TurnLog:
         begin from another record than the stored one."""
         old = turn or ref.turn
         with ref.unchanged():
-            unread = await StoredAnswers(self.histories, ref).unread_questions()
+            unread = await StoredAnswers(self.histories, ref).unread_questions(change.steers)
         step = steps.next_step(old, _as_output(ref, append.messages, self._handed(ref)), change)
         replaces_seq = _replaced_seq(ref) if step.messages else 0
 

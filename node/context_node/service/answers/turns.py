@@ -161,8 +161,7 @@ class Turns(Operations):
         """Store a writer's messages after the turn's own, and end the turn if they finish it.
         Raises `TurnEnded` if the turn takes no more."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        writing = read_write(request)
-        attempt = partial(self._write, ref, request.token, writing, request.append, read, timeout_s)
+        attempt = partial(self._write, ref, request, read, timeout_s)
         try:
             async with (
                 self.write_locks.hold(context_id),
@@ -355,15 +354,10 @@ class Turns(Operations):
         return stops_running + len(waiting)
 
     async def _write(
-        self,
-        ref: ContextRef,
-        token: str,
-        writing: Writing,
-        append: Append,
-        read: ReadWindow | None,
-        timeout_s: float,
+        self, ref: ContextRef, request: Write, read: ReadWindow | None, timeout_s: float
     ) -> TurnStep:
-        """Carry out a write. `append` has its key and its settings."""
+        """Carry out a write. Its `append` has its key and its settings."""
+        token, append, writing = request.token, request.append, read_write(request)
         output = writing.output
         if not ref.is_run_by(token):
             await find_context(self.shards, ref.id)
@@ -372,7 +366,7 @@ class Turns(Operations):
                 await self.resume_abandoned(ref, token)
                 if ref.turn.state_for(token) in ("abandoned", "stopped"):
                     raise turn_ended(ref.turn.state_for(token))
-            return await self._after_write(ref, token, writing, appended, append, read, timeout_s)
+            return await self._after_write(ref, request, writing, appended, append, read, timeout_s)
         if _goes_on(writing) or read is not None:
             await self.resume_abandoned(ref, token)
         if not ref.is_run_by(token):
@@ -395,8 +389,8 @@ class Turns(Operations):
         is_save = read is None and _only_saves(ref, output.messages) and not may_hide
         async with self.log.on_branch_of(ref, 0 if is_save else ref.turn.tip_seq):
             news = await self._note_outcome(ref, writing)
-            appended = await self._store(ref, writing, append, reads_window=read is not None)
-            step = await self._after_write(ref, token, writing, appended, append, read, timeout_s)
+            appended = await self._store(ref, writing, append, read is not None, request.steers)
+            step = await self._after_write(ref, request, writing, appended, append, read, timeout_s)
         if news is not None:
             told = {"token_budget": news.token_budget, "hidden": news.hidden}
             step = replace(step, turn=replace(step.turn, asks_again=news.asks_again, **told))
@@ -436,13 +430,14 @@ class Turns(Operations):
     async def _after_write(
         self,
         ref: ContextRef,
-        token: str,
+        request: Write,
         writing: Writing,
         appended: Appended | None,
         append: Append,
         read: ReadWindow | None,
         timeout_s: float,
     ) -> TurnStep:
+        token = request.token
         has_more = isinstance(writing, Store) and writing.has_more
         if not has_more:  # Otherwise the response may have more calls.
             await self._pause_if_due(ref, token)
@@ -452,8 +447,8 @@ class Turns(Operations):
         if isinstance(writing, GivePassages) and result.is_own:
             result = replace(result, passages=passages.in_window(ref))
         # A framework that does not ask has all its calls already.
-        is_framework = has_more and ref.turn.started is None
-        return await self._step(ref, result, append, read, timeout_s, withholds=not is_framework)
+        withholds = not (has_more and ref.turn.started is None)
+        return await self._step(ref, result, append, read, timeout_s, withholds, request.steers)
 
     async def _hand_over(self, ref: ContextRef) -> TurnResult:
         """Take the turn from its writer. It stays `running` if another worker may take it over."""
@@ -470,6 +465,7 @@ class Turns(Operations):
         writing: Store | Start | Pause | End | GivePassages | Refused,
         append: Append,
         reads_window: bool,
+        steers: bool,
     ) -> Appended | None:
         """Carry out a write of the running turn. Returns None if it had nothing to store."""
         if isinstance(writing, GivePassages):
@@ -482,7 +478,7 @@ class Turns(Operations):
         read_only: Collection[str] = ()
         if isinstance(writing, Store) and writing.starts_next:
             open_calls, read_only = await self._open_calls(ref), ref.tool_rules().read_only
-        takes_questions = reads_window and passages.own_block(ref) is None
+        takes_questions = reads_window and steers and passages.own_block(ref) is None
         with ref.unchanged():
             joining = await StoredAnswers(self.histories, ref).joining() if takes_questions else 0
         if isinstance(writing, Start):
@@ -506,6 +502,7 @@ class Turns(Operations):
             error = change.error or remedies.sentence_for_user(refusal)
             refused = await self.refusals.mark(ref, refusal)
             change = dataclasses.replace(change, error=error, refused=refused)
+        change = dataclasses.replace(change, steers=steers)
         return await self.log.write(ref, replace(append, messages=messages), change)
 
     def _save_of_results(
@@ -551,6 +548,7 @@ class Turns(Operations):
         read: ReadWindow | None,
         timeout_s: float,
         withholds: bool = True,
+        steers: bool = True,
     ) -> TurnStep:
         """Add what the writer needs next to a result: the calls to run, and the window."""
         is_paused = result.state == ref.state == "paused"
@@ -571,19 +569,25 @@ class Turns(Operations):
         if read is None or not result.is_own:
             return TurnStep(result, view)
         incarnation = ref.meta.incarnation
-        attempt = partial(self._window, ref, result.draft_seq, append, read, timeout_s)
+        attempt = partial(self._window, ref, result.draft_seq, append, read, timeout_s, steers)
         window = await self.write_locks.repeat(ref.id, attempt)
         if not ref.exists or ref.meta.incarnation != incarnation:  # It was purged during the read.
             raise not_found(ref.id)
         return TurnStep(result, view, window)
 
     async def _window(
-        self, ref: ContextRef, draft_seq: int, append: Append, read: ReadWindow, timeout_s: float
+        self,
+        ref: ContextRef,
+        draft_seq: int,
+        append: Append,
+        read: ReadWindow,
+        timeout_s: float,
+        steers: bool,
     ) -> Stepped:
         """Read the window of the newest turn. Raises `Stale` if another write has got into it, as a
         switch to another branch can."""
         with ref.unchanged():
-            unread = await StoredAnswers(self.histories, ref).unread_questions()
+            unread = await StoredAnswers(self.histories, ref).unread_questions(steers)
         trial = ref.turn.trial or Trial((), "")
         if unread or trial.seqs:
             read = replace(read, without=(*trial.seqs, *unread), note=trial.note, base=None)

@@ -185,6 +185,8 @@ class Write(msgspec.Struct, frozen=True):
     refusal: Refusal | None = None
     withdrawal: Withdrawing | None = None
     starts_next: bool = False
+    steers: bool = True
+    """Whether its window may have questions that have come since the turn began."""
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
