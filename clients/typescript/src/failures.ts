@@ -71,8 +71,7 @@ export const ERROR_TYPE = Symbol();
 
 /** Marks a refusal whose request ends with a tool's result. */
 export const FOLLOWS_TOOLS = Symbol();
-const TOOL_RESULT =
-  /"role":"tool"|"type":"(tool_result|\w+_call_output)"|"(functionResponse|toolResult)":/;
+const TOOL_RESULT = /("role":"tool|tool_?result|_call_output|functionResponse)"/i;
 
 export type Refusal = Sent & { [FOLLOWS_TOOLS]?: boolean };
 

@@ -123,7 +123,7 @@ for (const how of ["an approval", "a retry"]) {
     const [chat, model] = [newChat(), mockModel([...PAYS])];
     let later;
     async function execute() {
-      later = send(chat, "Red?");
+      later = send(chat, "Red?", { tools });
       await until(async () => (await texts(chat)).includes("Red?"));
       return "Receipt 7";
     }
