@@ -11,7 +11,7 @@ import pytest
 
 from clients.test_agent_recipes import LONG, RECIPES, App, calling, worker_command
 from clients.test_agent_recipes_typescript import WORDS
-from context_node.service.answers.remedies import FILTERED
+from context_node.service.answers.remedies import FILTERED, TOO_LARGE
 from contextstore import Context
 from formats.provider import Answer, Provider, Rejection, Request, running
 from formats.provider.answers import steps_since_question
@@ -94,7 +94,7 @@ def ask(name: str, worker: Process, log: Path, provider: Provider, chat: Context
     assert not provider.refused
 
 
-def test_a_window_that_is_too_large_is_asked_again(ask: Ask, provider: Provider) -> None:
+def test_a_window_that_is_too_large_is_asked_again(ask: Ask, provider: Provider, name: str) -> None:
     def answer(request: Request) -> Answer:
         if has(request, "word") > 2_700:
             raise Rejection(400, TOO_LONG)
@@ -102,7 +102,11 @@ def test_a_window_that_is_too_large_is_asked_again(ask: Ask, provider: Provider)
 
     provider.answer = answer
 
-    assert [ask("word " * 1_000) for _ in range(4)] == ["completed"] * 4
+    shown = [ask("word " * 1_000) for _ in range(4)]
+
+    # ADK's exception does not show the refused request, so the next question has the remedy.
+    third = TOO_LARGE if name == "google_adk-gemini" else "completed"
+    assert shown == ["completed", "completed", third, "completed"]
     assert len(provider.rejected) == 1
 
 
