@@ -14,7 +14,9 @@ from typing import Annotated, Any
 import msgspec
 
 from context_windows.formats.dialects.openai import arguments_value
+from context_windows.messages.media import stated_mime
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.attachments import Content, ExportFiles, File, file_at_url, with_notes
 from context_windows.readers.transcripts import Transcript, newest_leaf, objects, timestamp, walk
 
 # ShareGPT, including the tool roles that LLaMA-Factory adds (see data/README.md in that project).
@@ -48,7 +50,7 @@ def read_sharegpt(messages: list[dict[str, Any]]) -> Transcript:
             for call in calls:
                 transcript.add_call(call.name, arguments_value(call.arguments))
         elif speaker in _RESULTS and transcript.waits_for_result:
-            transcript.add_result(speaker, message.value)
+            transcript.add_result(speaker, [message.value])
         elif speaker in (*_MODELS, "function_call"):
             transcript.add_text("assistant", message.value)
         elif speaker == "system":
@@ -106,7 +108,7 @@ _TEXT_FIELDS = (
 """The fields that may contain the text of a ChatGPT message whose content has no `parts`."""
 
 
-def read_chatgpt(record: dict[str, Any]) -> Transcript:
+def read_chatgpt(record: dict[str, Any], files: ExportFiles) -> Transcript:
     """Read one conversation from the conversations.json of a ChatGPT export."""
     chat = msgspec.convert(record, _GptChat)
     transcript = Transcript(title=chat.title, created_at=timestamp(chat.create_time))
@@ -121,18 +123,21 @@ def read_chatgpt(record: dict[str, Any]) -> Transcript:
     times = {key: timestamp(message.create_time) for key, message in messages.items()}
     for key in walk(transcript, parents, times, leaf):
         if key in messages:
-            _add_gpt_message(transcript, messages[key])
+            _add_gpt_message(transcript, messages[key], files)
     return transcript
 
 
-def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
+def _add_gpt_message(transcript: Transcript, message: _GptMessage, files: ExportFiles) -> None:
     content, role = message.content or {}, message.author.role
     content_type, metadata = content.get("content_type"), message.metadata or {}
     model = string_or_empty(metadata.get("model_slug")) if role == "assistant" else None
     transcript.begin(timestamp(message.create_time), model=model)
-    text = _gpt_text(transcript, content)
+    assets = _GptAssets(files, objects(metadata.get("attachments")))
+    items = _gpt_content(content, assets)
     if role != "user":
-        text = _without_markup(text, objects(metadata.get("content_references")))
+        references = objects(metadata.get("content_references"))
+        items = [_without_markup(x, references) if isinstance(x, str) else x for x in items]
+    text = with_notes(items, "\n\n")
     if content_type == "reasoning_recap":
         return  # only a status line, such as "Thought for 5 seconds"
     if content_type in ("user_editable_context", "model_editable_context"):
@@ -141,20 +146,48 @@ def _add_gpt_message(transcript: Transcript, message: _GptMessage) -> None:
         transcript.add_text("assistant", text, "reasoning")
     elif role == "tool":
         if text.strip() or transcript.waits_for_result:
-            transcript.add_result(message.author.name or "tool", text)
+            printed = objects(object_or_empty(metadata.get("aggregate_result")).get("messages"))
+            plots = [string_or_empty(each.get("image_url")) for each in printed]
+            items += [assets.at(pointer) for pointer in plots if pointer]
+            transcript.add_result(message.author.name or "tool", items, separator="\n\n")
     elif role == "assistant" and message.recipient and message.recipient != "all":
         transcript.add_call(message.recipient, arguments_value(text))
     else:
-        transcript.add_text(role, text)
-        _add_gpt_attachments(transcript, role, objects(metadata.get("attachments")))
+        transcript.add_content(role, items, "\n\n")
+        for file in assets.others():
+            transcript.add_content(role, [file])
 
 
-def _add_gpt_attachments(transcript: Transcript, role: str, files: list[dict[str, Any]]) -> None:
-    for file in files:
-        # An image is also among the message's parts, where it already got a placeholder.
-        if not string_or_empty(file.get("mime_type")).startswith("image/"):
-            name = string_or_empty(file.get("name"))
-            transcript.add_text(role, transcript.missing_file(name))
+class _GptAssets:
+    """Finds the files of one message. Its `attachments` list what the user has uploaded, and its
+    parts point to the images among these, and to generated images and speech."""
+
+    def __init__(self, files: ExportFiles, attachments: list[dict[str, Any]]) -> None:
+        self._files = files
+        self._attachments = attachments
+        self._seen_ids: set[str] = set()
+
+    def at(self, pointer: str) -> File:
+        """Return the file of a pointer, such as `file-service://ID` or `sediment://ID`."""
+        if pointer.startswith("data:"):  # Browser extensions export images this way.
+            return file_at_url("an image", pointer)
+        file_id = pointer.partition("://")[2].partition("?")[0]
+        self._seen_ids.add(file_id)
+        listed = (each for each in self._attachments if each.get("id") == file_id)
+        return self._find(pointer, next(listed, {"id": file_id}))
+
+    def others(self) -> Iterator[File]:
+        """Yield the attachments to which no part has pointed."""
+        for each in self._attachments:
+            file = self._find(string_or_empty(each.get("name")), each)
+            # Without its bytes, an image would only repeat the note of its part.
+            is_repeated = not file.size_bytes and stated_mime(each).startswith("image/")
+            if string_or_empty(each.get("id")) not in self._seen_ids and not is_repeated:
+                yield file
+
+    def _find(self, label: str, attachment: dict[str, Any]) -> File:
+        file_id, name = (string_or_empty(attachment.get(field)) for field in ("id", "name"))
+        return self._files.find(label, file_id, name, stated_mime(attachment))
 
 
 _MARKUP = re.compile(
@@ -173,18 +206,16 @@ def _without_markup(text: str, references: list[dict[str, Any]]) -> str:
     return _MARKUP.sub(lambda found: links.get(found[0]) or found[1] or "", text)
 
 
-def _gpt_text(transcript: Transcript, content: dict[str, Any]) -> str:
+def _gpt_content(content: Any, assets: _GptAssets) -> Content:
+    if not isinstance(content, dict):
+        return [content] if string_or_empty(content) else []
     parts = content.get("parts") or content.get("thoughts")
     if isinstance(parts, list):
-        texts = [
-            _gpt_text(transcript, part) if isinstance(part, dict) else string_or_empty(part)
-            for part in parts
-        ]
-    elif pointer := string_or_empty(content.get("asset_pointer")):
-        texts = [transcript.missing_file(pointer)]
-    else:
-        texts = [string_or_empty(content.get(name)) for name in _TEXT_FIELDS]
-    return "\n\n".join(filter(None, texts))
+        return [item for part in parts for item in _gpt_content(part, assets)]
+    asset = object_or_empty(content.get("audio_asset_pointer")) or content
+    if pointer := string_or_empty(asset.get("asset_pointer")):
+        return [assets.at(pointer)]
+    return [text for name in _TEXT_FIELDS if (text := string_or_empty(content.get(name)))]
 
 
 # Claude's export, which users download under Settings > Privacy > Export data.
@@ -227,8 +258,7 @@ def read_claude(record: dict[str, Any]) -> Transcript:
             for each in (*(message.files or ()), *(message.attachments or ()))
         }
         for name, text in texts.items():
-            note = f"[file: {name}]\n{text}" if text else transcript.missing_file(name)
-            transcript.add_text(role, note)
+            transcript.add_content(role, [f"[file: {name}]\n{text}" if text else File(name)])
         for block in message.content or [{"text": message.text}]:
             _add_claude_block(transcript, role, block)
     return transcript
@@ -259,7 +289,7 @@ def _add_claude_block(transcript: Transcript, role: str, block: dict[str, Any]) 
                 _claude_output(item) for item in objects(block.get("content"))
             )
             call_id = string_or_empty(block.get("tool_use_id"))
-            transcript.add_result(name, output, call_id, is_error=block.get("is_error") is True)
+            transcript.add_result(name, [output], call_id, is_error=block.get("is_error") is True)
         case other if "text" not in block:
             transcript.left_out[f"blocks of the type {other}"] += 1
         case _:

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.attachments import Content, inline_file, with_notes
 from context_windows.readers.transcripts import Position, Result, Transcript, objects, timestamp
 
 _APP_TEXTS = (
@@ -160,7 +161,7 @@ class _Reader:
         stored."""
         if block.get("type") != "tool_result":
             return False
-        output = self._text(block.get("content"))
+        output = _content(block.get("content"))
         result = Result(output, timestamp(line.timestamp), block.get("is_error") is True)
         self._results[string_or_empty(block.get("tool_use_id"))].append(result)
         return True
@@ -189,14 +190,15 @@ class _Reader:
         if line.type == "assistant":
             self._add_answer(line.message)
         elif line.type == "user" and line.is_compact_summary:
-            self._add_summary(self._text(line.message.content))
+            self._add_summary(with_notes(_content(line.message.content)))
         elif line.type == "user":
-            self._add_prompt(line.message.blocks, is_typed=_is_typed(line))
+            blocks = [_content([block]) for block in line.message.blocks]
+            self._add_prompt(blocks, is_typed=_is_typed(line))
         elif line.subtype == "local_command":
-            self._add_prompt([{"text": line.content}], is_typed=False)
+            self._add_prompt([[string_or_empty(line.content)]], is_typed=False)
         elif attachment.get("type") == "queued_command":  # sent while the agent was working
-            text = self._text(attachment.get("prompt"))
-            self._add_prompt([{"text": text}], is_typed=_has_typed_words(text))
+            prompt = _content(attachment.get("prompt"))
+            self._add_prompt([prompt], is_typed=_has_typed_words(with_notes(prompt)))
         elif line.subtype == "compact_boundary":
             kept = object_or_empty(object_or_empty(line.compact_metadata).get("preservedSegment"))
             self._first_kept = string_or_empty(kept.get("headUuid"))
@@ -229,10 +231,10 @@ class _Reader:
         transcript.set_usage(before, message.usage or {}, message.model)
         transcript.add_results(self._results)
 
-    def _add_prompt(self, blocks: list[dict[str, Any]], *, is_typed: bool) -> None:
+    def _add_prompt(self, blocks: list[Content], *, is_typed: bool) -> None:
         self._transcript.begin(typed=None if is_typed else False)
         for block in blocks:
-            self._transcript.add_text("user", self._text([block]))
+            self._transcript.add_content("user", block)
 
     def _add_summary(self, summary: str) -> None:
         transcript = self._transcript
@@ -256,14 +258,15 @@ class _Reader:
             replacement.append(message | changes)
         transcript.add_compaction(replacement)
 
-    def _text(self, content: Any) -> str:
-        texts = []
-        for block in objects(content):
-            if block.get("type") in ("image", "document"):
-                texts.append(self._transcript.missing_file(block["type"]))
-            else:
-                texts.append(string_or_empty(block["text"]) if "text" in block else compact(block))
-        return string_or_empty(content) or "\n".join(texts)
+
+def _content(given: Any) -> Content:
+    content: Content = [given] if isinstance(given, str) else []
+    for block in objects(given):
+        if block.get("type") in ("image", "document"):
+            content.append(inline_file(block["type"], block))
+        else:
+            content.append(string_or_empty(block["text"]) if "text" in block else compact(block))
+    return content
 
 
 def _is_typed(line: _Line) -> bool:

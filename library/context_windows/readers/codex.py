@@ -12,7 +12,7 @@ import msgspec
 
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
 from context_windows.readers import response_items
-from context_windows.readers.response_items import CALLS, RESULTS
+from context_windows.readers.response_items import OUTPUTS, RESULTS
 from context_windows.readers.transcripts import Position, Result, Transcript, objects, timestamp
 
 _SUMMARIES = ("compaction", "compaction_summary")
@@ -22,7 +22,7 @@ _APP_TEXT = re.compile(r"<[a-z_]{1,40}[ >]|# AGENTS\.md instructions")
 
 _ITEM_FIELDS = (
     *("role", "content", "summary", "encrypted_content"),
-    *("name", "call_id", "arguments", "input", "action", "output", "tools"),
+    *("name", "call_id", "arguments", "input", "action", "output", "tools", "result"),
 )
 
 _USAGE_NAMES = {
@@ -104,7 +104,7 @@ class _Reader:
         transcript, kind = self._transcript, item.get("type")
         if kind in RESULTS:
             self._end_answer()
-        elif kind in (*CALLS, "reasoning") or item.get("role") == "assistant":
+        elif kind in OUTPUTS or item.get("role") == "assistant":
             if not self._is_answering:
                 self._is_answering, self._before_answer = True, len(transcript.messages)
                 transcript.begin(time, model=self._model)
@@ -122,8 +122,8 @@ class _Reader:
         stored as a user message, because the model reads it as one."""
         role = string_or_empty(item.get("role")) or "user"
         transcript.begin(time, typed=None if role != "user" or self._is_typed(item) else False)
-        for text in response_items.texts(transcript, item.get("content")):
-            transcript.add_text(role, text)
+        for each in response_items.content(transcript, item.get("content")):
+            transcript.add_content(role, [each])
 
     def _is_typed(self, item: dict[str, Any]) -> bool:
         texts = [string_or_empty(block.get("text")) for block in objects(item.get("content"))]

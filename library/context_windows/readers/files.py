@@ -20,12 +20,12 @@ import json
 import re
 import sys
 import zipfile
-import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
+from functools import partial
 from hashlib import blake2b
 from itertools import chain, count, islice, takewhile
 from pathlib import Path, PurePosixPath
@@ -50,6 +50,7 @@ from context_windows.readers import (
     pi,
     swe_agent,
 )
+from context_windows.readers.attachments import DAMAGE, ExportFiles, PartContents
 from context_windows.readers.rows import (
     CHAT_IDS,
     ROLES,
@@ -110,7 +111,7 @@ ASSIGNED_FIELDS = frozenset({"seq", "revision"})
 """Fields of exported messages that an import ignores, because the new store assigns them."""
 
 
-_DAMAGE = (OSError, EOFError, zlib.error, zipfile.BadZipFile)
+_NO_FILES = ExportFiles()
 _LogReader = Callable[[list[dict[str, Any]]], Transcript]
 _LOGS = (
     (claude_code.is_line, claude_code.read),
@@ -121,7 +122,6 @@ _LOGS = (
 """The apps whose logs spread one conversation over many lines. Each pair is a function that
 recognizes such a line and the app's reader."""
 _EXPORTS: tuple[tuple[Callable[[Any], bool], Callable[[Any], Transcript]], ...] = (
-    (lambda record: "mapping" in record, chat_apps.read_chatgpt),
     (lambda record: "chat_messages" in record, chat_apps.read_claude),
     (gemini_cli.is_line, lambda record: gemini_cli.read([record])),
     (librechat.is_record, librechat.read),
@@ -129,7 +129,7 @@ _EXPORTS: tuple[tuple[Callable[[Any], bool], Callable[[Any], Transcript]], ...] 
     (swe_agent.is_record, swe_agent.read),
 )
 """The apps that export each conversation as one JSON object. Each pair is a function that
-recognizes such an object and the app's reader."""
+recognizes such an object and the app's reader. ChatGPT's reader also needs the export's files."""
 _ELEMENTS = msgspec.json.Decoder(list[msgspec.Raw])
 _MESSAGE_LISTS = ("messages", "conversations", "conversation", "items", "traj")
 _ID = re.compile(r"[A-Za-z0-9._:~@-]{1,256}")
@@ -172,6 +172,9 @@ class Conversation:
     the rows that the user has written."""
     is_export: bool = field(default=False, compare=False)
     """Whether the conversation is as `contextstore export` writes it."""
+    contents: Mapping[int, PartContents] = field(default_factory=dict, compare=False)
+    """The files of an app's messages, by sequence number. `messages` has a note for each, which
+    `left_out` counts. They can be loaded while the conversation's file is open."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +200,7 @@ class ConversationFile:
 
     `size` is the file's size in bytes, or None if unknown. `roles` maps the file's speaker names,
     in lowercase, to roles. `name` is put at the start of error messages. `encoding` is that of a
-    file that is not in Unicode.
+    file that is not in Unicode. `folder` is where the files of its messages may be.
     """
 
     def __init__(
@@ -207,6 +210,7 @@ class ConversationFile:
         roles: Mapping[str, str] = ROLES,
         name: str = "The file",
         encoding: str | None = None,
+        folder: Path | None = None,
     ) -> None:
         self._name = name
         self.size = size
@@ -214,6 +218,9 @@ class ConversationFile:
         self._share = 1.0
         self._roles = roles
         self._encoding = encoding
+        self._files = ExportFiles(folder)
+        self._members = 0, 0
+        """How many conversation files of an archive have been read, and how many it has."""
         self._notes: Counter[str] = Counter()
         """The notes on a table as a whole. Its first conversation gets them."""
         self._entries = _with_distinct_ids(self._conversations())
@@ -222,7 +229,12 @@ class ConversationFile:
     def position(self) -> int:
         """The approximate number of bytes processed so far, to show progress; 0 if `size` is
         unknown."""
-        return int(self._file.tell() * self._share) if self.size is not None else 0
+        if self.size is None:
+            return 0
+        done, total = self._members
+        if total:  # Loading the files of messages moves the archive's offset back and forth.
+            return int(self.size * (done + self._share) / total)
+        return int(self._file.tell() * self._share)
 
     def next(self) -> Entry | None:
         """Return the next entry, or None at the end of the file. If the file is damaged, the last
@@ -316,7 +328,7 @@ class ConversationFile:
             reason = error.reason if isinstance(error, UnicodeDecodeError) else error
             name = self._encoding or "UTF-16 or UTF-32"
             yield Entry("the rest", None, f"It is not text in {name}: {reason}.")
-        except _DAMAGE as error:
+        except DAMAGE as error:
             yield Entry(
                 "the rest",
                 None,
@@ -328,25 +340,28 @@ class ConversationFile:
         conversations-000.json and so on."""
         if not self._file.seekable():
             raise InvalidFileError("A ZIP archive cannot be read from a pipe. Give its path.")
-        with zipfile.ZipFile(self._file) as archive:
-            names = [
-                name
-                for name in sorted(archive.namelist())
-                if fnmatch(PurePosixPath(name).name, "conversations*.json")
-            ]
-            if not names:
-                problem = "It has no conversations.json. If it is a spreadsheet, save it as CSV."
-                yield Entry("the archive", None, problem)
-            for name in names:
-                try:
-                    member = archive.open(name)
-                except RuntimeError as error:  # encrypted, or compressed by another method
-                    raise InvalidFileError(
-                        printable(f"{error}. Unpack the archive, and give {name}.")
-                    ) from error
-                with member:
-                    for entry in self._json(member):
-                        yield replace(entry, location=f"{name}, {entry.location}")
+        # Messages load their files after the last entry, so the archive stays open with its file.
+        archive = zipfile.ZipFile(self._file)
+        self._files = ExportFiles(archive)
+        names = [
+            name
+            for name in sorted(archive.namelist())
+            if fnmatch(PurePosixPath(name).name, "conversations*.json")
+        ]
+        if not names:
+            problem = "It has no conversations.json. If it is a spreadsheet, save it as CSV."
+            yield Entry("the archive", None, problem)
+        for done, name in enumerate(names):
+            self._members = done, len(names)
+            try:
+                member = archive.open(name)
+            except RuntimeError as error:  # encrypted, or compressed by another method
+                raise InvalidFileError(
+                    printable(f"{error}. Unpack the archive, and give {name}.")
+                ) from error
+            with member:
+                for entry in self._json(member):
+                    yield replace(entry, location=f"{name}, {entry.location}")
 
     def _json(self, stream: io.BufferedIOBase | IO[bytes]) -> Iterator[Entry]:
         """Read an uncompressed stream. Its first lines determine whether it is a single JSON value,
@@ -382,7 +397,7 @@ class ConversationFile:
                 problem = f"It is longer than {LINE_BYTES_MAX >> 20} MiB; split the conversation."
                 yield Entry(f"line {number}", None, problem)
             elif text.strip():
-                yield parse_entry(f"line {number}", text, self._roles)
+                yield parse_entry(f"line {number}", text, self._roles, self._files)
 
     def _csv(
         self, lines: Iterable[bytes], header: csv_tables.Header, first_number: int
@@ -406,14 +421,14 @@ class ConversationFile:
             elements = _ELEMENTS.decode(without_lone_surrogates(text))
         except msgspec.DecodeError, RecursionError:
             # A single object is not treated as a table row, even if it has a conversation id.
-            yield replace(parse_entry("the file", text, self._roles), row=None)
+            yield replace(parse_entry("the file", text, self._roles, self._files), row=None)
             return
         if _are_messages(_object(bytes(element)) for element in elements):
             yield parse_entry("the file", text, self._roles)
             return
         for number, element in enumerate(elements, 1):
             self._share = number / len(elements)
-            yield parse_entry(f"conversation {number}", bytes(element), self._roles)
+            yield parse_entry(f"conversation {number}", bytes(element), self._roles, self._files)
 
 
 @contextmanager
@@ -438,12 +453,14 @@ def open_conversations(
     try:
         with path.open("rb") as file:
             size = path.stat().st_size if file.seekable() else None
-            yield ConversationFile(file, size, roles, name, encoding)
+            yield ConversationFile(file, size, roles, name, encoding, path.parent)
     except OSError as error:
         raise InvalidFileError(f"{name} cannot be read: {error.strerror}.") from error
 
 
-def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) -> Entry:
+def parse_entry(
+    location: str, text: bytes, roles: Mapping[str, str] = ROLES, files: ExportFiles = _NO_FILES
+) -> Entry:
     """Parse the JSON text of one conversation. Invalid input returns an entry with a `problem`."""
     try:
         record = msgspec.json.decode(without_lone_surrogates(text))
@@ -454,7 +471,7 @@ def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) ->
             return Entry(location, None, f"It is not JSON: {error}.")
         problem = "It is not JSON, nor the header of a table with a column such as chat_id."
         return Entry(location, None, problem)
-    entry = _entry(location, record, roles)
+    entry = _entry(location, record, roles, files)
     if entry.row:
         try:
             # msgspec keeps only the last value of a repeated key, as in row_to_json of a join.
@@ -464,9 +481,11 @@ def parse_entry(location: str, text: bytes, roles: Mapping[str, str] = ROLES) ->
     return entry
 
 
-def _entry(location: str, record: Any, roles: Mapping[str, str]) -> Entry:
+def _entry(
+    location: str, record: Any, roles: Mapping[str, str], files: ExportFiles = _NO_FILES
+) -> Entry:
     try:
-        return Entry(location, parse_record(record, roles))
+        return Entry(location, parse_record(record, roles, files))
     except InvalidRecord as error:
         return Entry(location, None, str(error), record if _is_row(record) else None)
 
@@ -554,7 +573,9 @@ def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:
         yield Entry(entry.location, found, entry.problem)
 
 
-def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
+def parse_record(
+    record: Any, roles: Mapping[str, str] = ROLES, files: ExportFiles = _NO_FILES
+) -> Conversation:
     """Convert a decoded JSON value to a conversation, or raise `InvalidRecord`. The structure of
     the messages is validated here; their sizes and the settings are left for the server to
     check."""
@@ -564,6 +585,8 @@ def parse_record(record: Any, roles: Mapping[str, str] = ROLES) -> Conversation:
         raise InvalidRecord("It is not an object.")
     try:
         read = next((read for is_record, read in _EXPORTS if is_record(record)), None)
+        if "mapping" in record:
+            read = partial(chat_apps.read_chatgpt, files=files)
         conversation = _from_app(record, read(record)) if read else _from_messages(record, roles)
     except msgspec.ValidationError as error:
         raise InvalidRecord(f"{error}.") from None
@@ -598,6 +621,7 @@ def _from_app(record: dict[str, Any], transcript: Transcript) -> Conversation:
         notes=+transcript.notes,
         compactions=transcript.compactions,
         user_sources=[record, transcript.metadata],
+        contents=transcript.contents,
     )
 
 

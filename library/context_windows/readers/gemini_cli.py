@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.attachments import Content, File, file_in_base64, with_notes
 from context_windows.readers.transcripts import (
     Position,
     Result,
@@ -95,10 +96,10 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
         # A tool result may be logged both here and with its call, so only unanswered calls get it.
         for part in parts:
             if response := object_or_empty(part.get("functionResponse")):
-                result = Result(_text(transcript, part), timestamp(message.timestamp))
+                result = Result(_content(part), timestamp(message.timestamp))
                 transcript.add_results({string_or_empty(response.get("id")): [result]})
         words = [part for part in parts if "functionResponse" not in part]
-        transcript.add_text("user", _text(transcript, words))
+        transcript.add_content("user", _content(words))
     else:
         transcript.left_out[f"notices of Gemini CLI of the type {message.type}"] += 1
 
@@ -113,13 +114,14 @@ def _add_answer(transcript: Transcript, message: _Message) -> None:
         if "functionCall" in part:
             call = msgspec.convert(part["functionCall"], _Call)
             calls.setdefault(call.id, call)
+        elif part.get("thought"):
+            transcript.add_text("assistant", with_notes(_content(part)), "reasoning")
         else:
-            kind = "reasoning" if part.get("thought") else "text"
-            transcript.add_text("assistant", _text(transcript, part), kind)
+            transcript.add_content("assistant", _content(part))
     for call in calls.values():
         transcript.add_call(call.name, call.args, call.id)
         if call.result is not None:
-            output, time = _text(transcript, call.result), timestamp(call.timestamp)
+            output, time = _content(call.result), timestamp(call.timestamp)
             results[call.id].append(Result(output, time, is_error=call.status == "error"))
     usage = {_USAGE_NAMES.get(name, name): n for name, n in (message.tokens or {}).items()}
     transcript.set_usage(before, usage, message.model)
@@ -133,15 +135,22 @@ def _parts(content: Any) -> list[dict[str, Any]]:
     return objects([{"text": item} if isinstance(item, str) else item for item in items if item])
 
 
-def _text(transcript: Transcript, content: Any) -> str:
-    texts = []
-    for part in _parts(content):
+def _content(given: Any) -> Content:
+    content: Content = []
+    for part in _parts(given):
         if "functionResponse" in part:
-            value = object_or_empty(object_or_empty(part["functionResponse"]).get("response"))
+            response = object_or_empty(part["functionResponse"])
+            value = object_or_empty(response.get("response"))
             only = next(iter(value.values())) if len(value) == 1 else None  # `output` or `error`
-            texts.append(only if isinstance(only, str) else compact(value))
+            content.append(only if isinstance(only, str) else compact(value))
+            content += map(_file, objects(response.get("parts")))  # Gemini 3 takes files here.
         elif "inlineData" in part or "fileData" in part:
-            texts.append(transcript.missing_file("an attachment"))
+            content.append(_file(part))
         else:
-            texts.append(string_or_empty(part["text"]) if "text" in part else compact(part))
-    return "\n".join(texts)
+            content.append(string_or_empty(part["text"]) if "text" in part else compact(part))
+    return content
+
+
+def _file(part: dict[str, Any]) -> File:
+    inline = object_or_empty(part.get("inlineData"))
+    return file_in_base64("an attachment", inline.get("mimeType"), inline.get("data"))

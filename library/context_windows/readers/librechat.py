@@ -6,6 +6,7 @@ import msgspec
 
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import compact, object_or_empty, string_or_empty
+from context_windows.readers.attachments import file_at_url, inline_file, split_images
 from context_windows.readers.transcripts import (
     Transcript,
     newest_leaf,
@@ -75,14 +76,21 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
         value = part.get(kind)  # The value is in a field named after the part's type.
         if kind in ("text", "think"):
             text = string_or_empty(object_or_empty(value).get("value", value))
-            transcript.add_text(role, text, "text" if kind == "text" else "reasoning")
+            if kind == "text":
+                transcript.add_content(role, split_images(text))
+            else:
+                transcript.add_text(role, text, "reasoning")
+        elif kind == "image_url":
+            transcript.add_content(role, [inline_file("an image", part)])
         elif kind == "tool_call":
             _add_call(transcript, object_or_empty(value))
         else:
             transcript.left_out[f"blocks of the type {kind}"] += 1
     for file in objects(message.files) + objects(message.attachments):
         name = string_or_empty(file.get("filename") or file.get("type"))
-        transcript.add_text(role, transcript.missing_file(name))
+        transcript.add_content(
+            role, [file_at_url(name, file.get("filepath"), file.get("filename"))]
+        )
 
 
 def _add_call(transcript: Transcript, given: dict[str, Any]) -> None:
@@ -94,4 +102,5 @@ def _add_call(transcript: Transcript, given: dict[str, Any]) -> None:
     arguments = call.get("args") or call.get("arguments") or call.get("input") or {}
     transcript.add_call(name, arguments_value(arguments), call_id)
     if (output := call.get("output", call.get("outputs"))) is not None:
-        transcript.add_result(name, output if isinstance(output, str) else compact(output), call_id)
+        text = output if isinstance(output, str) else compact(output)
+        transcript.add_result(name, [text], call_id)

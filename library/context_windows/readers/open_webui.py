@@ -14,16 +14,16 @@ import msgspec
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import object_or_empty, string_or_empty
 from context_windows.readers import response_items
+from context_windows.readers.attachments import Content, file_at_url, split_images
 from context_windows.readers.transcripts import (
     Transcript,
     newest_leaf,
-    objects,
     timestamp,
     walk,
 )
 
 _STEP = re.compile(r'<details type="(reasoning|tool_calls|code_interpreter)"')
-_ATTRIBUTE = re.compile(r' (id|name|arguments|result|output)="([^"]*+)"')
+_ATTRIBUTE = re.compile(r' (id|name|arguments|result|output|files)="([^"]*+)"')
 
 
 class _Message(msgspec.Struct, rename="camel"):
@@ -99,15 +99,14 @@ def _read_node(transcript: Transcript, key: str, given: Any) -> _Message:
 def _add_message(transcript: Transcript, message: _Message) -> None:
     before = len(transcript.messages)
     if message.role != "assistant":
-        transcript.add_text(message.role, message.content or "")
+        transcript.add_content(message.role, split_images(message.content or ""))
     elif message.output:
         for item in message.output:
             _add_item(transcript, item)
     else:
         _add_text_with_steps(transcript, message.content or "")
-    for file in objects(message.files):
-        name = string_or_empty(file.get("name") or file.get("type"))
-        transcript.add_text(message.role, transcript.missing_file(name))
+    for file in _files(message.files):
+        transcript.add_content(message.role, [file])
     transcript.set_usage(before, message.usage or {}, message.model)
     transcript.left_out["lists of retrieved sources"] += 1 if message.sources else 0
     errors = 1 if message.error else 0
@@ -116,9 +115,14 @@ def _add_message(transcript: Transcript, message: _Message) -> None:
 
 def _add_item(transcript: Transcript, item: dict[str, Any]) -> None:
     if item.get("type") in response_items.RESULTS:
-        output = response_items.output(transcript, item)
+        output = response_items.output(transcript, item) + _files(item.get("files"))
         transcript.add_result("tool", output, string_or_empty(item.get("call_id")))
-    elif item.get("type") in (*response_items.CALLS, "reasoning", "message"):
+    elif item.get("type") == "message":
+        content: Content = []
+        for each in response_items.content(transcript, item.get("content")):
+            content += split_images(each) if isinstance(each, str) else [each]
+        transcript.add_content("assistant", content)
+    elif item.get("type") in response_items.OUTPUTS:
         response_items.add_to_answer(transcript, item)
     else:
         transcript.left_out[f"items of the type {item.get('type')}"] += 1
@@ -126,7 +130,7 @@ def _add_item(transcript: Transcript, item: dict[str, Any]) -> None:
 
 def _add_text_with_steps(transcript: Transcript, content: str) -> None:
     first, *steps = _STEP.split(content)
-    transcript.add_text("assistant", first)
+    transcript.add_content("assistant", split_images(first))
     for kind, rest in zip(steps[::2], steps[1::2], strict=True):
         element, _, text = rest.partition("</details>")
         tag, _, body = element.partition(">")
@@ -138,17 +142,34 @@ def _add_text_with_steps(transcript: Transcript, content: str) -> None:
             transcript.add_text("assistant", "\n".join(lines), "reasoning")
         elif kind == "code_interpreter":
             transcript.add_call(name, {"code": body})
-            transcript.add_result(name, attributes.get("output", ""))
+            transcript.add_result(name, [attributes.get("output", "")])
         else:
             transcript.add_call(name, arguments_value(attributes.get("arguments") or "{}"), call_id)
-            transcript.add_result(name, attributes.get("result", body), call_id)
-        transcript.add_text("assistant", text.strip())
+            files = _files(_decoded(attributes.get("files", "")))
+            transcript.add_result(name, [attributes.get("result", body), *files], call_id)
+        transcript.add_content("assistant", split_images(text.strip()))
+
+
+def _files(given: Any) -> Content:
+    """Read the `files` of a message or a tool's result. Open WebUI keeps some as data URLs, and
+    others on its server. Older releases list a result's files as bare URLs."""
+    files: Content = []
+    for each in given if isinstance(given, list) else []:
+        file = each if isinstance(each, dict) else {"type": "file", "url": each}
+        label = string_or_empty(file.get("name") or file.get("type"))
+        files.append(file_at_url(label, file.get("url") or file.get("content"), file.get("name")))
+    return files
 
 
 def _attribute(value: str) -> str:
     """Decode an HTML attribute that contains a tool's arguments or result. The value is
     HTML-escaped JSON; if that JSON is a string, as it often is, the string is returned."""
     text = html.unescape(value)
+    decoded = _decoded(text)
+    return decoded if isinstance(decoded, str) else text
+
+
+def _decoded(text: str) -> Any:
     with suppress(msgspec.DecodeError, RecursionError):
-        return msgspec.json.decode(text, type=str)
-    return text
+        return msgspec.json.decode(text)
+    return None

@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from context_windows.messages.shapes import string_or_empty
+from context_windows.readers.attachments import Content, File, file_in_base64
 from context_windows.readers.rows import InvalidRecord
 from context_windows.readers.transcripts import Position, Transcript, timestamp
 
@@ -91,19 +92,20 @@ def _add_entry(transcript: Transcript, entry: _Entry, starts: dict[str | int | N
 
 
 def _add_message(transcript: Transcript, message: _Message) -> None:
-    given, output = message.content, []
+    given = message.content
+    output: Content = []
     for block in [{"text": given}] if isinstance(given, str) else given:
-        text = string_or_empty(block.get("text"))
+        item: str | File = string_or_empty(block.get("text"))
         if block.get("type") == "image":
-            text = transcript.missing_file("an image")
+            item = file_in_base64("an image", block.get("mimeType"), block.get("data"))
         if message.role == "toolResult":
-            output.append(text)
+            output.append(item)
         elif block.get("type") == "toolCall":
             name, call_id = string_or_empty(block.get("name")), string_or_empty(block.get("id"))
             transcript.add_call(name, block.get("arguments"), call_id)
         else:
             transcript.add_text(message.role, string_or_empty(block.get("thinking")), "reasoning")
-            transcript.add_text(message.role, text)
+            transcript.add_content(message.role, [item])
     if message.role == "toolResult":
-        result = message.tool_name, "\n".join(output), message.tool_call_id
+        result = message.tool_name, output, message.tool_call_id
         transcript.add_result(*result, is_error=message.is_error)

@@ -6,6 +6,7 @@ import msgspec
 
 from context_windows.formats.dialects.openai import arguments_value
 from context_windows.messages.shapes import string_or_empty
+from context_windows.readers.attachments import Content, inline_file, split_images
 from context_windows.readers.transcripts import Transcript
 
 
@@ -61,15 +62,20 @@ def read(record: dict[str, Any]) -> Transcript:
 
 def _add_message(transcript: Transcript, message: _Message) -> None:
     given = message.content or ""
-    text = "\n".join(
-        string_or_empty(block["text"]) if "text" in block else transcript.missing_file("an image")
-        for block in ([{"text": given}] if isinstance(given, str) else given)
-    )
+    content: Content = []
+    for block in [{"text": given}] if isinstance(given, str) else given:
+        text = string_or_empty(block.get("text"))
+        if "text" not in block:
+            content.append(inline_file("an image", block))
+        elif message.role == "user" and text:  # The store finds the images in a result's text.
+            content += split_images(text)
+        else:
+            content.append(text)
     if message.role == "tool":
-        transcript.add_result("tool", text, next(iter(message.tool_call_ids or ()), None))
+        transcript.add_result("tool", content, next(iter(message.tool_call_ids or ()), None))
         return
     for block in message.thinking_blocks or ():
         transcript.add_text(message.role, string_or_empty(block.get("thinking")), "reasoning")
-    transcript.add_text(message.role, text)
+    transcript.add_content(message.role, content)
     for call in message.tool_calls or ():
         transcript.add_call(call.function.name, arguments_value(call.function.arguments), call.id)

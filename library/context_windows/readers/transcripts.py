@@ -15,6 +15,7 @@ import msgspec
 from context_windows.formats.reading.usage import read_usage
 from context_windows.formats.rules.media_rules import unix_s
 from context_windows.messages.shapes import Part, object_or_empty
+from context_windows.readers.attachments import NOTED_FILES, Content, File, with_notes
 
 GOES_BACKWARDS = "Conversations whose times go backwards, kept in the file's order"
 """The note for rows that are probably shuffled, as they are when a table is ordered by a UUID."""
@@ -44,7 +45,7 @@ class Result(NamedTuple):
     """A tool result that is held until its tool call is added, because a log may record the two far
     apart."""
 
-    output: str
+    output: Content
     time: str | None = None
     is_error: bool = False
 
@@ -65,6 +66,9 @@ class Transcript:
         """Counts of how the log was interpreted, to report to the user. Each key is a plural
         phrase, such as "Repeated lines, read once"."""
         self.messages: list[dict[str, Any]] = []
+        self.contents: dict[int, dict[int, Content]] = {}
+        """The texts and files of each part that has notes for files, by the message's sequence
+        number and the part's index."""
         self.left_out: Counter[str] = Counter()
         """Counts of the content that could not be imported, to report to the user. Each key is a
         plural phrase, such as "results without a call"."""
@@ -103,6 +107,11 @@ class Transcript:
         if text.strip():
             self._add(role, {"type": part_type, "text": text})
 
+    def add_content(self, role: str, content: Content, separator: str = "\n") -> None:
+        """Add texts and files to the current message, as one text with a note for each file."""
+        self.add_text(role, with_notes(content, separator))
+        self._keep_files(content)
+
     def add_call(self, name: str, arguments: Any, call_id: str | None = None) -> None:
         self._calls += 1
         call = {
@@ -115,7 +124,13 @@ class Transcript:
         self._waiting.append(call)
 
     def add_result(
-        self, name: str, output: str, call_id: str | None = None, *, is_error: bool = False
+        self,
+        name: str,
+        output: Content,
+        call_id: str | None = None,
+        *,
+        is_error: bool = False,
+        separator: str = "\n",
     ) -> None:
         """Add the result of the tool call `call_id`, or else of the oldest unanswered call.
 
@@ -126,8 +141,10 @@ class Transcript:
             self.add_call(name, {}, call_id)
         ids = [call["tool_call_id"] for call in self._waiting]
         call = self._waiting.pop(ids.index(call_id) if call_id in ids else 0)
-        result = {"type": "tool_result", "tool_call_id": call["tool_call_id"], "output": output}
+        text = with_notes(output, separator)
+        result = {"type": "tool_result", "tool_call_id": call["tool_call_id"], "output": text}
         self._add("tool", {**result, "is_error": True} if is_error else result)
+        self._keep_files(output)
 
     def add_results(self, results: Mapping[str, list[Result]]) -> None:
         """Add a result for each unanswered tool call that has one in `results`, which is keyed by
@@ -176,12 +193,6 @@ class Transcript:
             seq = message.pop("parent", seq - 1)
         return [message for message in reversed(found) if not message.get("hidden")]
 
-    def missing_file(self, name: str) -> str:
-        """Return placeholder text for a file that is not imported, and count the file in
-        `left_out`."""
-        self.left_out["files (a note stands in their place)"] += 1
-        return f"[file not imported: {name}]"
-
     def note_unread(
         self, records: Iterable[Any], shape: type[msgspec.Struct], what: str, *known: str
     ) -> None:
@@ -201,6 +212,13 @@ class Transcript:
             self._head_seq = len(self.messages)
             self._is_message_open = True
         self.messages[-1]["parts"].append(part)
+
+    def _keep_files(self, content: Content) -> None:
+        """Keep the content of the part that was just added, if it has files."""
+        if count := sum(isinstance(each, File) for each in content):
+            self.left_out[NOTED_FILES] += count
+            index = len(self.messages[-1]["parts"]) - 1
+            self.contents.setdefault(len(self.messages), {})[index] = content
 
 
 def _without_blanks(metadata: dict[str, Any]) -> dict[str, Any]:

@@ -5,9 +5,10 @@ then becomes a branch.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any, NamedTuple
 
+from context_windows.readers.attachments import without_files
 from context_windows.readers.rows import stored_form
 
 Message = dict[str, Any]
@@ -24,22 +25,37 @@ class Alignment(NamedTuple):
     """False if the two begin differently, or if they part at a question and no id ties them."""
 
 
-def align(stored: Sequence[Message], messages: Sequence[Message], last_seq: int) -> Alignment:
-    """Match a file's `messages` with the `stored` ones of all branches, from their beginning."""
+def align(
+    stored: Sequence[Message],
+    messages: Sequence[Message],
+    last_seq: int,
+    noted: Container[int] = (),
+) -> Alignment:
+    """Match a file's `messages` with the `stored` ones of all branches, from their beginning.
+
+    `noted` are the numbers, from 1, of the messages that have notes for files. An earlier import
+    may have stored each such file, its note, or neither.
+    """
     children = defaultdict[int, list[Message]](list)
     for each in stored:
         children[each.get("parent", each["seq"] - 1)].append(each)
     read, ids = [*map(stored_form, messages)], {each.get("id") for each in stored}
+    given = [_Given(each, number in noted) for number, each in enumerate(read, 1)]
     seqs, new, edited, taken = [0], list[Message](), 0, set[int]()
     is_same_chat = True
     first_question = next((at for at, each in enumerate(read) if each["role"] == "user"), None)
     for number, message in enumerate(read):
         parent = seqs[message.get("parent", number)]
         free = [each for each in children[parent] if each["seq"] not in taken]
-        found = next((each for each in free if _is_same(each, message)), None)
+        found = next((each for each in free if _is_same(each, given[number])), None)
         found = found or next((each for each in free if each.get("erased")), None)
         is_first_question = number == first_question and "id" not in message
-        if found is None and not is_first_question and (later := read[number + 1 : number + 3]):
+        later = given[number + 1 : number + 3]
+        is_only_files = given[number].has_notes and not without_files(message["parts"])
+        if found is None and is_only_files and any(_is_same(x, y) for x in free for y in later[:1]):
+            seqs.append(parent)  # The context goes on without this message.
+            continue
+        if found is None and not is_first_question and later:
             found = next((each for each in free if _goes_on(each, later, children)), None)
             edited += found is not None
         if found is not None:
@@ -64,13 +80,22 @@ _REPLACED = "~"
 """Separates a replaced row's id from its seq, because a context has each id only once."""
 
 
-def _is_same(stored: Message, given: Message) -> bool:
+class _Given(NamedTuple):
+    message: Message
+    has_notes: bool
+
+
+def _is_same(stored: Message, given: _Given) -> bool:
+    message = given.message
     ids = stored.get("id"), stored.get("id", "").rpartition(_REPLACED)[0], None
-    is_equal = stored["role"] == given["role"] and stored["parts"] == given["parts"]
-    return is_equal and given.get("id") in ids
+    if stored["role"] != message["role"] or message.get("id") not in ids:
+        return False
+    if given.has_notes:
+        return without_files(stored["parts"]) == without_files(message["parts"])
+    return bool(stored["parts"] == message["parts"])
 
 
-def _goes_on(stored: Message, later: Sequence[Message], children: dict[int, list[Message]]) -> bool:
+def _goes_on(stored: Message, later: Sequence[_Given], children: dict[int, list[Message]]) -> bool:
     """Whether one of the `later` messages of the file follows this one at the same distance."""
     return bool(later) and any(
         each.get("erased") or _is_same(each, later[0]) or _goes_on(each, later[1:], children)

@@ -142,7 +142,7 @@ async def import_command(
 
     FILE may be compressed with gzip. A conversation without an id gets one derived from its
     content. Edited and regenerated messages are imported as branches, and the version that the chat
-    app showed is the active one.
+    app showed is the active one. Images and other files are imported if the export has them.
 
     Files from `contextstore export` also carry each context's settings and policy. Missing policies
     are created, which needs a key of scope admin.

@@ -3,17 +3,18 @@
 An import is safe to repeat, because it skips the messages that a context already has. Each append
 also carries an idempotency key and the expected message count, so a retry never appends twice.
 
-Several conversations are imported at once, and only those are held in memory. One that fails does
-not stop the others.
+Several conversations are imported at once, and only those are held in memory, each with the files
+of one request. One that fails does not stop the others.
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import blake2b
-from typing import Any
+from itertools import accumulate
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -26,6 +27,14 @@ from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
+from context_windows.readers.attachments import (
+    NOTED_FILES,
+    File,
+    PartContents,
+    count_files,
+    files_in,
+    with_files,
+)
 from context_windows.readers.files import Conversation, ConversationFile, Entry
 from context_windows.readers.rows import InvalidRecord
 from context_windows.readers.text import printable
@@ -35,6 +44,9 @@ from contextstore import AsyncStore, Conflict, TooLarge
 BATCH_BYTES_MAX = 2 << 20
 """Maximum size of the messages that an import appends in one request. It is half of a node's
 default limit for request bodies."""
+
+FILES_BYTES_MAX = 128 << 20
+"""The highest `file_bytes_max` that a node can have. No more is loaded for one message."""
 
 PROBLEMS_SHOWN_MAX = 50
 
@@ -81,6 +93,20 @@ class ImportFailed(Exception):
     """A conversation was not imported completely. The error's text tells the user what to do."""
 
 
+class Outgoing(NamedTuple):
+    """A message to append, with the files that are to replace its notes, the largest last."""
+
+    message: dict[str, Any]
+    contents: PartContents
+    files: Sequence[File]
+
+
+class Encoded(NamedTuple):
+    source: Outgoing
+    json: bytes
+    file_count: int
+
+
 class Importer:
     """Uploads the conversations of one file to a node, for `contextstore import`."""
 
@@ -99,6 +125,7 @@ class Importer:
         `InvalidFileError` if the file has no conversations."""
         entries = _entries(file, self._options)
         await for_each(entries, partial(self._entry, file), self._options.concurrency)
+        self.report.left_out = +self.report.left_out
         return self.report
 
     async def _entry(self, file: ConversationFile, entry: Entry) -> None:
@@ -143,11 +170,14 @@ class Importer:
             await self._switch(path, done, done)
         cleared_seq = max(seqs[: conversation.cleared_seq + 1])
         cleared = max(0, cleared_seq - done)
-        await self._append_all(path, conversation.id, done, [*map(_unhidden, new[:cleared])])
+        contents = {seqs[number]: each for number, each in conversation.contents.items()}
+        messages = [*map(_unhidden, new[:cleared]), *new[cleared:]]
+        unsent = [_outgoing(x, contents.get(seq, {})) for seq, x in enumerate(messages, done + 1)]
+        await self._append_all(path, conversation.id, done, unsent[:cleared])
         # A context with later messages has been cleared before, and its user may have undone that.
         if cleared_seq and cleared_seq >= done:
             await self._client.request("PUT", f"{path}/cleared", {"through": cleared_seq})
-        await self._append_all(path, conversation.id, done + cleared, new[cleared:])
+        await self._append_all(path, conversation.id, done + cleared, unsent[cleared:])
         # If the context was complete before, its users may have chosen the branch that it has.
         count, is_at_end = done + len(new), new or head_seq == done == len(conversation.messages)
         if is_at_end and conversation.head_seq is not None and seqs[conversation.head_seq] != count:
@@ -200,16 +230,23 @@ class Importer:
         after: int | None = 0
         while after is not None and after < found["last_seq"]:
             query = f"after_seq={after}&limit={min(found['last_seq'] - after, 1000)}&branch=all"
+            if conversation.contents:  # Their files are not compared, and could fill the memory.
+                query += "&media=reference"
             page = await self._client.request("GET", f"{path}/messages?{query}")
             stored += page["messages"]
             after = page["next"]
-        seqs, new, edited, is_same_chat = align(stored, conversation.messages, found["last_seq"])
+        seqs, new, edited, is_same_chat = align(
+            stored, conversation.messages, found["last_seq"], conversation.contents
+        )
         if not is_same_chat:
             raise ImportFailed(
                 "The context contains another conversation, with other messages of the user. The"
                 " file must have each conversation from its first message, also to add new ones. If"
                 " it has, use another --prefix, or purge the context first."
             )
+        noted_seqs = {seqs[number] for number in conversation.contents}
+        kept = sum(count_files(each["parts"]) for each in stored if each["seq"] in noted_seqs)
+        self.report.left_out[NOTED_FILES] -= min(kept, conversation.left_out[NOTED_FILES])
         if edited:
             self.report.left_out["changes of messages that the store has already"] += edited
         if len(conversation.messages) - len(new) < len(stored):
@@ -218,25 +255,42 @@ class Importer:
         return seqs, new
 
     async def _append_all(
-        self, path: str, context_id: str, done: int, messages: list[dict[str, Any]]
+        self, path: str, context_id: str, done: int, messages: Sequence[Outgoing]
     ) -> None:
         """Append `messages` in batches to a context that has `done` messages."""
-        for first, bodies in batches(messages, 0, self._options.batch):
-            await self._append(path, context_id, done + first, bodies)
+        unsent = batches(map(_encoded, messages), self._options.batch)
+        # In a thread, because it reads files.
+        while batch := await asyncio.to_thread(lambda: next(unsent, None)):
+            await self._append(path, context_id, done, batch)
+            done += len(batch)
 
-    async def _append(self, path: str, context_id: str, first: int, bodies: list[bytes]) -> None:
-        """Append the JSON messages `bodies` to a context, which must have exactly `first` messages
-        so far. If the node rejects the request as too large, send it in halves."""
-        body = b'{"if_seq":%d,"messages":[%b]}' % (first, b",".join(bodies))
-        key = idempotency_key(context_id, body)
-        try:
-            await self._client.request("POST", f"{path}/messages", body, key=key)
-        except REQUEST_ERRORS as error:
-            if isinstance(error, TooLarge) and len(bodies) > 1:
+    async def _append(self, path: str, context_id: str, first: int, bodies: list[Encoded]) -> None:
+        """Append `bodies` to a context, which must have exactly `first` messages so far. If the
+        node rejects the request as too large, send it in halves. A message that is too large by
+        itself loses its largest files, one by one."""
+        while not await self._try_append(path, context_id, first, bodies):
+            if len(bodies) > 1:
                 half = len(bodies) // 2
                 await self._append(path, context_id, first, bodies[:half])
                 await self._append(path, context_id, first + half, bodies[half:])
                 return
+            source = bodies[0].source
+            smaller = source._replace(files=source.files[:-1])
+            bodies = [await asyncio.to_thread(_encoded, smaller)]
+        self.report.appended += len(bodies)
+        self.report.left_out[NOTED_FILES] -= sum(each.file_count for each in bodies)
+
+    async def _try_append(
+        self, path: str, context_id: str, first: int, bodies: list[Encoded]
+    ) -> bool:
+        """Return False if the request is too large, and can be made smaller."""
+        body = b'{"if_seq":%d,"messages":[%b]}' % (first, b",".join(each.json for each in bodies))
+        key = idempotency_key(context_id, body)
+        try:
+            await self._client.request("POST", f"{path}/messages", body, key=key)
+        except REQUEST_ERRORS as error:
+            if isinstance(error, TooLarge) and (len(bodies) > 1 or bodies[0].source.files):
+                return False
             if error.code == "version_conflict":
                 raise ImportFailed(
                     "Another client appended to the context during the import. Run the import again"
@@ -245,7 +299,7 @@ class Importer:
             last = first + len(bodies)
             position = f"messages {first + 1} to {last}" if len(bodies) > 1 else f"message {last}"
             raise ImportFailed(f"{position}: {reason(error)}") from error
-        self.report.appended += len(bodies)
+        return True
 
 
 async def dry_run(
@@ -258,7 +312,8 @@ async def dry_run(
         if (conversation := entry.conversation) is None:
             _failed(report, progress, entry, entry.problem)
             continue
-        report.left_out += conversation.left_out
+        files = sum(len(files_in(each)) for each in conversation.contents.values())
+        report.left_out += conversation.left_out - Counter({NOTED_FILES: files})
         report.notes += conversation.notes
         report.contexts += bool(conversation.messages or not conversation.left_out)
         report.appended += len(conversation.messages)
@@ -323,22 +378,33 @@ def _check_order(conversation: Conversation, keeps_order: bool) -> None:
         )
 
 
-def batches(
-    messages: list[dict[str, Any]], done: int, count_max: int
-) -> Iterator[tuple[int, list[bytes]]]:
-    """Split `messages[done:]` into batches that each fit one append request. Yields `(index of the
-    batch's first message, its messages as JSON)`."""
-    batch: list[bytes] = []
-    size, first = 0, done
-    for message in messages[done:]:
-        body = msgspec.json.encode(message)
-        if batch and (len(batch) == count_max or size + len(body) > BATCH_BYTES_MAX):
-            yield first, batch
-            first, batch, size = first + len(batch), [], 0
-        batch.append(body)
-        size += len(body)
+def _outgoing(message: dict[str, Any], contents: PartContents) -> Outgoing:
+    files = sorted(files_in(contents), key=lambda file: file.size_bytes)
+    totals = accumulate(file.size_bytes for file in files)
+    count = sum(total <= FILES_BYTES_MAX for total in totals)
+    return Outgoing(message, contents, files[:count])
+
+
+def _encoded(source: Outgoing) -> Encoded:
+    if not source.files:
+        return Encoded(source, msgspec.json.encode(source.message), 0)
+    parts = with_files(source.message["parts"], source.contents, source.files)
+    json = msgspec.json.encode({**source.message, "parts": parts})
+    return Encoded(source, json, count_files(parts))
+
+
+def batches(messages: Iterable[Encoded], count_max: int) -> Iterator[list[Encoded]]:
+    """Split `messages` into batches that each fit one append request."""
+    batch: list[Encoded] = []
+    size = 0
+    for message in messages:
+        if batch and (len(batch) == count_max or size + len(message.json) > BATCH_BYTES_MAX):
+            yield batch
+            batch, size = [], 0
+        batch.append(message)
+        size += len(message.json)
     if batch:
-        yield first, batch
+        yield batch
 
 
 def idempotency_key(context_id: str, body: bytes) -> str:
