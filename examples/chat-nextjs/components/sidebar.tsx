@@ -30,7 +30,7 @@ export function Sidebar({ name }: { name: string }) {
 
   async function erase() {
     if (!(await attempt("erase your data", eraseMyData))) return;
-    signOut(user);
+    await signOut(user);
     location.assign("/");
   }
 
@@ -106,7 +106,7 @@ function Item({ id, title }: ListedChat) {
   const remove = () =>
     attempt("delete the chat", async () => {
       await deleteChat(id);
-      forgetChat(user, liveUrl(id));
+      await forgetChat(user, liveUrl(id));
       announce({ id, title: null });
       if (isOpen) router.replace("/");
     });

@@ -124,13 +124,13 @@ find("#delete").onclick = () =>
     const { id } = chat;
     if (!confirm(`Delete “${find("h1").textContent}” for good?`)) return;
     await request("DELETE", `/chats/${id}`);
-    forgetChat(user, liveUrl(id));
+    await forgetChat(user, liveUrl(id));
     announceChange();
   });
 find("#sign-out").onclick = () =>
   attempt(async () => {
     await request("DELETE", "/login");
-    signOut(user);
+    await signOut(user);
   });
 find("#menu").onclick = ({ target }) => (target.ariaExpanded = target.ariaExpanded !== "true");
 find("nav").onclick = find("header a").onclick = () => (find("#menu").ariaExpanded = "false");
