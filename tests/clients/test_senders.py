@@ -33,8 +33,9 @@ def test_any_kind_of_id_is_checked(store: Store, chat: Context, users: tuple[Any
     own, other = users
     say(chat, asked("secret"), owner=own)
 
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFound) as refusal:
         say(chat, asked("q"), owner=other)
+    assert refusal.value.message == "There is no such chat."  # The manual shows it to the user.
     for spelling in own, str(own):
         assert shown(store.open_chat(chat.id, spelling)) == [["secret"], ["Fine."]]
         assert chat.id in [each.id for each in store.list(user=spelling)]

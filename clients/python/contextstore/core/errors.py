@@ -177,13 +177,19 @@ _BY_CODE: dict[str, type[ContextStoreError]] = {
 }
 
 
+_NO_SUCH_CHAT = "There is no such chat."
+_HOW_A_CHAT_BEGINS = (
+    "A chat begins with its first question, or with append(…, create=True). An answer does not"
+    " bring back a chat that was erased."
+)
+"""A note for the traceback. Apps show the error's own message to their users."""
+
 _ADVICE = {
     "unauthenticated": "The API key is missing or unknown. Give the store an api_key, or set "
     "CONTEXTSTORE_API_KEY.",
     "route_not_found": "The node does not know this path. Give its URL without one, "
     "such as http://127.0.0.1:4000.",
-    "context_not_found": "There is no such context. It begins with its first question, or with "
-    "append(…, create=True). An answer does not bring back a chat that was erased.",
+    "context_not_found": _NO_SUCH_CHAT,
     "context_tombstoned": "The context was deleted and takes no writes. restore() brings it back.",
 }
 """Error messages to show instead of the server's, by error code. The server's advice refers to the
@@ -212,7 +218,7 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         advice += " Give the store this prefix, or set CONTEXTSTORE_PREFIX."
     elif kind is NotFound and code in ("", "route_not_found"):
         kind = InvalidRequest  # The URL is wrong. The context may exist.
-    return kind(
+    error = kind(
         advice,
         code=code,
         status=status,
@@ -220,8 +226,11 @@ def parse_error(status: int, body: bytes, request_id: str) -> ContextStoreError:
         request_id=request_id,
         server_message=message,
     )
+    if code == "context_not_found":
+        error.add_note(_HOW_A_CHAT_BEGINS)
+    return error
 
 
 def no_such_chat() -> NotFound:
     """Return the error for a chat that is missing or somebody else's. It does not say which."""
-    return NotFound("There is no such chat.", code="context_not_found", status=404)
+    return NotFound(_NO_SUCH_CHAT, code="context_not_found", status=404)
