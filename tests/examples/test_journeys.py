@@ -24,15 +24,10 @@ def manual_app() -> str:
     ]
     return f"""
 from fake_model import fake_model
-from fastapi.responses import HTMLResponse
 from login import current_user
 {"".join(backend)}
-
-@app.get("/")
-def home(user: User):
-    page = {block_with("LivePage", "docs/clients/browser.md", "html")!r}
-    return HTMLResponse(page.replace("{{{{ user }}}}", user))
-""".replace("AsyncOpenAI()", "fake_model()")
+{block_with("chat.html", "docs/clients/browser.md", "python")}
+""".replace("AsyncOpenAI()", "fake_model()").replace('"pay"', '"refund"')
 
 
 @pytest.fixture(scope="module")
@@ -74,6 +69,8 @@ def travel(journeys: Path, site: str, tmp_path: Path) -> None:
     """To keep the screenshots, name a folder in SCREENSHOTS."""
     install_servers()
     (tmp_path / "manual.py").write_text(manual_app(), "utf-8")
+    page = block_with("LivePage", "docs/clients/browser.md", "html")
+    (tmp_path / "chat.html").write_text(page, "utf-8")
     result = npm(
         *("exec", "--", "node", "--test", "--test-force-exit", str(journeys)),
         folder=NEXTJS,

@@ -201,3 +201,18 @@ test("a message that is too large stays, with a reason for its user", async () =
   await button(tab, "Discard").click();
   await gone(tab, "Not sent");
 });
+
+if (SITE === "manual") {
+  test("the manual's page makes up its id, links a source, and asks before a call", async () => {
+    await visit();
+    const tab = await openTab("");
+    await send(tab, "Hello");
+    await tab.getByRole("link", { name: "A tour" }).waitFor();
+
+    await send(tab, "Please refund A-17");
+    await shown(tab, '{"order":"A-17"}: asking');
+    await tab.reload();
+    await button(tab, "Approve").click();
+    await shown(tab, "Here is the news: It is paid.");
+  });
+}
