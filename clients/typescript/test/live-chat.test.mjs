@@ -70,6 +70,45 @@ test("a second tab sees an answer grow, and stops it for both", async (context) 
   for (const tab of tabs) await tab.shows(["Count.", "One two"]);
 });
 
+test("a quick answer stays on the page while the live route lags", async (context) => {
+  const [chat, model] = [newChat(), mockModel(["Cold."])];
+  /** @type {typeof globalThis.fetch} */
+  const fetch = async (url, init) => {
+    const request = new Request(`http://page${url}`, init);
+    const ask = (/** @type {any} */ window) => streamText({ model, ...window });
+    if (request.method === "POST") return respond(chat, await request.json(), ask);
+    const response = await follow(chat, request);
+    let hasPage = false;
+    const wire = new TransformStream({
+      transform(bytes, each) {
+        if (!hasPage) each.enqueue(bytes); // Later events never arrive.
+        hasPage ||= Buffer.from(bytes).includes("event: page");
+      },
+    });
+    return new Response(response.body?.pipeThrough(wire), response);
+  };
+  await chat.append([QUESTION, ANSWER]);
+  const transport = new DefaultChatTransport({ fetch });
+  /** @type {number[]} */
+  const counts = [];
+  const useQuickChat = () => {
+    const own = useChat({ transport });
+    // React renders no status that has passed before its next render.
+    return { ...own, status: own.status === "streaming" ? "submitted" : own.status };
+  };
+  const tab = render(
+    () => useLiveChat(useQuickChat(), "/live", { fetch }),
+    ({ messages }) => void counts.push(messages.length),
+  );
+  context.after(tab.close);
+  await until(() => tab.current?.messages.length === 2);
+
+  await tab.current.sendMessage({ text: "Oslo?" });
+
+  await until(() => /** @type {any} */ (tab.current.messages[3]?.metadata)?.stored);
+  assert.deepEqual(counts, counts.toSorted());
+});
+
 test("each tab knows how full the window is", async (context) => {
   const chat = newChat();
   const tabs = [await openTab(context, chat, mockModel(["Cold."])), await openTab(context, chat)];

@@ -7,7 +7,7 @@
  */
 
 import type { ChatStatus, UIMessage } from "ai";
-import { useCallback, useEffect, useMemo, useRef } from "react";
+import { useCallback, useEffect, useMemo, useRef, useState } from "react";
 import { checkOptions } from "../options.js";
 import { markOf } from "./forms.js";
 import { ENDING, STORED, UNFINISHED } from "./marks.js";
@@ -61,7 +61,12 @@ export function useLiveChat<Chat extends ChatHelpers>(
   checkOptions(options, ["user", "fetch", "formTools"]);
   const { formTools = [], ...ofPage } = options;
   const isAsking = chat.status === "submitted" || chat.status === "streaming";
-  const live = useMessages(url, { ...ofPage, isPaused: chat.status === "streaming" });
+  // React may skip the status `streaming` of a quick answer. The page pauses all the same, or it
+  // would take a stored chat for current that still lacks that answer.
+  const [rendered, setRendered] = useState(chat.status);
+  useEffect(() => setRendered(chat.status), [chat.status]);
+  const wasQuick = rendered === "submitted" && chat.status === "ready";
+  const live = useMessages(url, { ...ofPage, isPaused: chat.status === "streaming" || wasQuick });
   const { page, pending, access } = live;
   const isCurrent = live.isCurrent && !isAsking;
   const hasFailed = chat.status === "error";
