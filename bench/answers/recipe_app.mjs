@@ -1,4 +1,4 @@
-/** The backend of docs/clients/typescript.md. Keep it the same as the manual: it adds only the budget. */
+/** The backend of docs/clients/typescript.md. Keep it the same as the manual. */
 
 import { isStepCount, streamText } from "ai";
 import { Store } from "contextstore-client";

@@ -1,4 +1,4 @@
-"""The backend of docs/clients/python.md. Keep it as in the manual, apart from the budget."""
+"""The backend of docs/clients/python.md. Keep it the same as the manual."""
 
 import os
 from collections.abc import AsyncIterator
