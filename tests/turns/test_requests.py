@@ -90,3 +90,12 @@ async def test_h10_a_question_that_waits_on_one_branch_keeps_its_ending_on_anoth
     await chat.ask("E")
 
     assert (await chat.call("GET", ""))["turn"]["id"] == "E"
+
+
+@in_virtual_time
+async def test_s1_a_write_with_the_key_of_an_erased_append_finds_no_turn(chat: Chat) -> None:
+    question = {"role": "user", "content": "A"}
+    await chat.call("POST", "/messages?create=true", "key", message=question)
+    await chat.call("DELETE", "/messages/1")
+
+    assert (await chat.write("A", key="key"))["error"] == "turn_ended"

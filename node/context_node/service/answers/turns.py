@@ -361,7 +361,8 @@ class Turns(Operations):
         output = writing.output
         if not ref.is_run_by(token):
             await find_context(self.shards, ref.id)
-        if appended := self.appends.repeated(ref.replica, ref.context, append.key, token):
+        appended = self.appends.repeated(ref.replica, ref.context, append.key, token)
+        if appended and ref.newest is not None:  # Otherwise the key is that of a plain append.
             if output.started:  # The turn may have been lost together with the first response.
                 await self.resume_abandoned(ref, token)
                 if ref.turn.state_for(token) in ("abandoned", "stopped"):
