@@ -165,6 +165,7 @@ async def test_b4_no_client_sees_what_was_erased_since_the_backup(
         fork = await old.fork("purged")
         await old.fork("ana")
         copies = [await old.fork("kept") for _ in range(3)]
+        await old.ask("PATCH", f"/contexts/{copies[0]}/metadata", {"metadata": {"user": "ben"}})
         summary = {"covers": [1, 2], "replacement": [{"role": "user", "content": "a secret"}]}
         await old.ask("POST", "/contexts/kept/compact", summary)
         await old.purge("reused")

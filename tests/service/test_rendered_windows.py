@@ -389,7 +389,10 @@ class Life:
         source = window_reads.present_view(replica, context, NEWEST_RULES).copy()
         if budget_tokens is not None or replica.machine.follows_newer_policy(context):
             source, _ = await window_reads.fitted(source, budget_tokens, None)
-        if model is not None and may_exceed(source, model, budget := default_budget(model)):
+        config = source.meta.config
+        chosen = budget_tokens or (config.token_budget if config.has_own_budget else None)
+        budget = default_budget(model or "", chosen=chosen)
+        if model is not None and may_exceed(source, model, budget):
             preparer = MessagePreparer(1)
             source, _ = await fitted_to_model(source, model, budget, preparer, Recounted())
         source.model = model
