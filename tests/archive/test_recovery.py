@@ -101,8 +101,9 @@ async def present(service: Any) -> dict[str, Any]:
 @pytest.mark.slow
 @pytest.mark.full
 async def test_b4_a_recovery_has_every_archived_write_and_no_erased_text(
-    tmp_path: Path, dsn: str
+    tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(drafts, "TICK_S", 3_600)  # Otherwise a running turn may end meanwhile.
     kept, erased, added = files = content(), content(), content()
     async with archived(tmp_path / "old", dsn, tail_keep=2) as old:
         for step in range(30):

@@ -9,7 +9,7 @@ import pytest
 
 from context_node.control.health.services import OutsideService
 from context_node.jobs.backup import file_contents
-from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.destination import VERSIONS_PROBE, Destination, open_destination
 from context_node.service.files import leftovers
 from context_node.service.files.upkeep import object_name
 from context_node.state.api.errors import Unavailable
@@ -38,7 +38,8 @@ async def settled(node: NodeLife, bucket: Destination) -> list[str]:
     assert node.node.file_mover is not None
     await stored_bytes(node)
     assert await node.node.file_mover.round()
-    return [file.path async for file in bucket.files("")]
+    # A node that has just started may be checking for versioning.
+    return [file.path async for file in bucket.files("") if file.path != VERSIONS_PROBE]
 
 
 @pytest.mark.full
