@@ -78,13 +78,14 @@ async function withRespond(chat, request, headers, takeover) {
   if (takeover) {
     let onAnswer;
     const promise = new Promise((resolve) => (onAnswer = resolve));
-    await respond(chat, takeover, ask, { tools, onAnswer });
+    await respond(chat, takeover, ask, { tools, onAnswer, steer: true });
     return promise.then(({ ending, text }) => ({ ending, answer: text }));
   }
   const response = await respond(chat, body, ask, {
     tools,
     ifBusy,
     answerMs,
+    steer: true, // The scenarios expect the same turns of every client.
     metadata: given.metadata,
   });
   if (!response.ok) return { status: response.status };
