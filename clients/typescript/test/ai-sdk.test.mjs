@@ -135,6 +135,7 @@ test("an answer goes on behind the next question, for all pages", async () => {
     if (page === second) await until(() => `${page.current.messages.map(joinText)}` === `${texts}`);
     page.close();
   }
+  await until(async () => (await chat.info()).turn?.state === "completed"); // Pages are ahead of it.
   assert.deepEqual((await chat.window("ai-sdk")).messages.map(joinText), texts);
 });
 

@@ -91,14 +91,14 @@ test("the route of useChat stores an answer, also if the page is closed", async 
   const routes = example("resume(chat)", "clients/typescript.md");
   const { DELETE, GET, POST, session } = await run(
     "route",
-    `export const session = { user: "mia" };
+    `export const session = { user: "noa" };
      let instructions, tools, currentUser = () => session.user; ${routes}`,
   );
 
   const id = `route-${Date.now()}`;
   const params = Promise.resolve({ id });
   assert.equal((await GET(new Request("http://page"), { params })).status, 204);
-  const metadata = { user: "mia" };
+  const metadata = { user: "noa" };
   await store.context(id, { metadata }).append({ role: "system", content: "Be brief." });
   for (const isClosed of [false, true]) {
     const parts = [{ type: "text", text: "Where is my order?" }];
