@@ -1,5 +1,5 @@
-"""Only `messages/`, `formats/`, `readers/` and `frameworks/` know how SDKs name parts, and
-in the node the modules that write parts for a page or for a turn."""
+"""Only `messages/`, `formats/`, `readers/` and `frameworks/` know how SDKs name parts, and in the
+node the modules that write parts for a page or for a turn, or find them in undecoded JSON."""
 
 import ast
 import re
@@ -16,6 +16,8 @@ OWNERS = (
     *("messages", "state/messages", "formats", "readers", "frameworks"),
     *("service/pages", "service/answers/browser.py"),
     *("service/answers/calls.py", "service/answers/responses.py"),
+    *("service/answers/tool_parts.py", "service/answers/passages.py"),
+    "http/schema/result_fields.py",
 )
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")
 """These also have the names of JSON Schema."""

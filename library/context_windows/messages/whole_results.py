@@ -13,6 +13,11 @@ from context_windows.messages.parts import WHOLE_RESULTS
 from context_windows.messages.shapes import Message, Part
 
 
+def whole_result(media_type: str, base64: str) -> Part:
+    """Return an element of a part's `wholeResults`."""
+    return {"mediaType": media_type, "url": f"data:{media_type};base64,{base64}"}
+
+
 def files_of(part: Mapping[str, Any]) -> Part:
     """Return the field that has to go with a part's output into another part, if it has that."""
     return {WHOLE_RESULTS: part[WHOLE_RESULTS]} if WHOLE_RESULTS in part else {}

@@ -66,6 +66,7 @@ from context_windows.messages.file_stubs import (
 )
 from context_windows.messages.parts import RESULT, WHOLE_RESULTS, part_kind
 from context_windows.messages.shapes import FormatError, Part
+from context_windows.messages.whole_results import whole_result
 from context_windows.preparation.new_messages import NewMessage, check_format
 from context_windows.tokens.media import measure_content
 from context_windows.window.items import SYSTEM_ROLES
@@ -341,8 +342,7 @@ class Upload:
     async def add_whole_result(self, digest: bytes, media_type: str, content: bytes) -> None:
         """Keep the whole of a result that was cut, as a file."""
         stub = await self._stub_of([content])
-        url = f"data:{media_type};base64,{stub.text}"
-        self._whole_results[digest] = {"mediaType": media_type, "url": url}
+        self._whole_results[digest] = whole_result(media_type, stub.text)
 
     async def checked(self, service: Service, context_id: str | None) -> Upload:
         """Check the size of the JSON, and resolve its references to the files of a context."""

@@ -163,8 +163,7 @@ def _size(result: ResultField, key: str) -> int:
     size = len(result.json)
     if size > DECODED_BYTES_MAX or not (stubs := [*find_stubs(bytes(result.json), {key})]):
         return size
-    part = {"type": "tool_result", "tool_call_id": "-", "content": msgspec.json.decode(result.json)}
-    as_text, _ = read_as_text({"seq": None, "role": "tool", "parts": [part]})
+    as_text, _ = read_as_text({"seq": None, "role": "tool", "parts": [result.as_part()]})
     return size + sum(stub.base64_chars for _, stub in stubs if stub.digest in as_text)
 
 

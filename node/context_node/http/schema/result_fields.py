@@ -19,6 +19,7 @@ from msgspec import Raw
 
 from context_node.base.config.settings import HttpLimits
 from context_windows.messages.parts import MODEL_OUTPUT
+from context_windows.messages.shapes import Part
 
 VALUES_MAX: Final = 100_000
 """How many fields and elements are decoded on the way to the results of one request."""
@@ -51,6 +52,11 @@ class ResultField:
     """The index of its message."""
     sdk_type: str = ""
     """That `type`, if the result has one."""
+
+    def as_part(self) -> Part:
+        """Decode the result, as a part in the store's own format."""
+        content = msgspec.json.decode(self.json)
+        return {"type": "tool_result", "tool_call_id": "-", "content": content}
 
     def replace(self, text: str, files: list[tuple[str, str]]) -> None:
         """Put a text in the result's place, in the shape that its format needs. `files` are the
