@@ -11,8 +11,8 @@ import { follow, load, loadTree, openChat, respond } from "contextstore-client/a
 import { examples, read, run } from "./manual.mjs";
 import { mockModel } from "./models.mjs";
 import { Page } from "./pages.mjs";
-import { askWith, inputSchema, json, question, say, shown, team, until } from "./people.mjs";
-import { store, take } from "./support.mjs";
+import { askWith, inputSchema, json, question, say, shown, team } from "./people.mjs";
+import { store, take, until } from "./support.mjs";
 
 const audiencesIn = (value) => [...new Set(json(value).match(/(?<=marker_)[a-z]+/g))].sort();
 const newChatOf = (user = randomUUID()) => openChat(store, randomUUID(), user, "create");

@@ -9,8 +9,8 @@ import { runHistoryTool, Store } from "contextstore-client";
 import { follow, load, openChat, respond, resume } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
-import { askWith, inputSchema, json, question, say, shown, team, until } from "./people.mjs";
-import { newChat, QUESTION, store, take } from "./support.mjs";
+import { askWith, inputSchema, json, question, say, shown, team } from "./people.mjs";
+import { newChat, QUESTION, store, take, until } from "./support.mjs";
 
 const NOT_YOURS = { name: "Conflict", code: "not_yours" };
 const NOT_FOUND = { name: "NotFound" };

@@ -2,7 +2,6 @@
 // What the tests of users, audiences and errors share.
 
 import { randomUUID } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
 
 import { isStepCount, jsonSchema, streamText } from "ai";
 import { load, openChat, respond } from "contextstore-client/ai-sdk";
@@ -36,11 +35,4 @@ export async function team(of = store, settings = {}) {
   await ann.addMember(users.bob);
   const bob = await openChat(of, id, users.bob, "write", settings);
   return { id, users, ann, bob, staff: store.context(id) };
-}
-
-export async function until(condition) {
-  for (const end = Date.now() + 60_000; Date.now() < end; await sleep(20)) {
-    if (await condition()) return;
-  }
-  throw new Error(`Timed out while waiting for ${condition}`);
 }

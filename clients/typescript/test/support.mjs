@@ -76,3 +76,11 @@ export function network(seed) {
   };
   return counted;
 }
+
+/** @param {() => unknown} condition */
+export async function until(condition) {
+  for (const end = Date.now() + 60_000; Date.now() < end; await sleep(20)) {
+    if (await condition()) return;
+  }
+  throw new Error(`Timed out while waiting for ${condition}`);
+}

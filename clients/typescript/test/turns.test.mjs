@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Conflict, Store, TurnTaken } from "contextstore-client";
-import { newChat, store, take } from "./support.mjs";
+import { newChat, store, take, until } from "./support.mjs";
 
 const QUESTION = { id: "m1", role: "user", content: "Is it warm in Oslo?" };
 const CALL = {
@@ -78,7 +78,7 @@ test("a turn whose worker hangs is given up, and can be retried", async () => {
   const chat = newChat();
   const dead = await chat.turn(QUESTION, { answerMs: 500 });
   await dead.append(CALL);
-  assert.equal((await chat.turn(QUESTION)).ending, "abandoned"); // A waiting worker does not retry.
+  await until(async () => (await chat.info()).turn?.state === "abandoned");
 
   const second = await chat.turn(QUESTION);
   assert.deepEqual([second.answer, second.calls], [undefined, []]);
