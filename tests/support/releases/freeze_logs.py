@@ -9,12 +9,12 @@ produce, those are kept that reach a branch of the code which no shorter log rea
 import lzma
 import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from types import FrameType
-from typing import Any, get_args
+from sys import monitoring
+from types import CodeType
+from typing import get_args
 
 import msgspec
 
@@ -42,13 +42,13 @@ def main() -> None:
 def freeze(recorded: Path, path: Path) -> None:
     logs = dict(long_chats())
     reached = set().union(*map(branches_of, logs.values()))
-    candidates = list(replayable(recorded))
-    while candidates := [each for each in candidates if each[2] - reached]:
-        name, entries, branches = max(
-            candidates, key=lambda each: len(each[2] - reached) / (20 + len(each[1]))
-        )
+    # Each candidate keeps only its new branches. All of them together would take gigabytes.
+    candidates = [(name, log, branches - reached) for name, log, branches in replayable(recorded)]
+    while candidates := [each for each in candidates if each[2]]:
+        name, entries, new = max(candidates, key=lambda each: len(each[2]) / (20 + len(each[1])))
         logs[name] = entries
-        reached |= branches
+        reached |= new
+        candidates = [(name, log, branches - new) for name, log, branches in candidates]
     if missing := set(get_args(Command)) - reached:
         raise SystemExit(f"No test has applied these commands: {missing}")
     frozen = [FrozenLog(name, entries, digests(entries)) for name, entries in logs.items()]
@@ -75,24 +75,25 @@ def with_moved_file(log: list[Entry]) -> list[Entry]:
 
 
 def branches_of(entries: list[Entry]) -> set[object]:
-    """The types of a log's commands, and the steps from line to line that applying it takes."""
+    """The types of a log's commands, and the lines and branches that applying it reaches."""
     reached: set[object] = {type(decode_command(data)) for _, data in entries}
 
-    def on_call(frame: FrameType, *_: object) -> Any:
-        file, previous = frame.f_code.co_filename, 0
+    def note(code: CodeType, *place: int) -> object:
+        file = code.co_filename
+        if "/context_windows/" in file or "/context_node/state/" in file:
+            reached.add((file, code.co_firstlineno, code.co_name, *place))
+        return monitoring.DISABLE  # Each place is reported once, so the log runs at full speed.
 
-        def on_line(frame: FrameType, *_: object) -> Any:
-            nonlocal previous
-            reached.add((file, previous, previous := frame.f_lineno))
-            return on_line
-
-        return on_line if "/context_windows/" in file or "/context_node/state/" in file else None
-
-    sys.settrace(on_call)
+    events = monitoring.events.LINE, monitoring.events.BRANCH_LEFT, monitoring.events.BRANCH_RIGHT
+    monitoring.use_tool_id(monitoring.COVERAGE_ID, __name__)
     try:
+        for event in events:
+            monitoring.register_callback(monitoring.COVERAGE_ID, event, note)
+        monitoring.set_events(monitoring.COVERAGE_ID, sum(events))
+        monitoring.restart_events()
         digests(entries)
     finally:
-        sys.settrace(None)
+        monitoring.free_tool_id(monitoring.COVERAGE_ID)
     return reached
 
 
