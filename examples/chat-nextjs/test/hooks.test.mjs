@@ -145,8 +145,10 @@ for (const backend of ["next", "python"]) {
     await field(tabs[0]).fill("Look");
     await tabs[0].locator("[type=file]").setInputFiles(await photo(tabs[0]));
     const image = tabs[1].getByRole("img");
+    // Until the store has the question, both tabs show the copy in the browser.
+    const link = /^\/api\/chats\/.*\?file=[0-9a-f]{64}$/;
+    await eventually(async () => link.test(await image.getAttribute("src")), true);
     await eventually(() => image.evaluate((each) => each.naturalWidth), 1600);
-    assert.match(await image.getAttribute("src"), /^\/api\/chats\/.*\?file=[0-9a-f]{64}$/);
   });
 }
 
