@@ -80,7 +80,11 @@ test("a reload at each moment of a send loses and repeats nothing", async () => 
     await tab.unrouteAll();
   }
 
+  // On a slow phone, a request leaves long before the page is drawn again.
+  const tools = await profile.newCDPSession(tab);
+  await tools.send("Emulation.setCPUThrottlingRate", { rate: 6 });
   await sendAndReload("Before it leaves", () => {});
+  await tools.send("Emulation.setCPUThrottlingRate", { rate: 1 });
   await shown(tab, "Not sent");
   assert.equal(await info(id), undefined);
   await button(tab, "Send again").click();

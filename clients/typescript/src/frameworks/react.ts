@@ -137,7 +137,17 @@ export function useLiveChat<Chat extends ChatHelpers>(
   Object.assign(latest.current, { chat, status, options, mayBeOutdated });
   const sendMessage: Chat["sendMessage"] = useCallback(
     async (question, ...more) => {
-      const post = (given: unknown) => latest.current.chat.sendMessage(given, ...more);
+      const keep = (shown: UIMessage[]) => {
+        keepQuestions(page, shown, known);
+        return shown;
+      };
+      const post = (given: unknown) => {
+        const { chat } = latest.current;
+        const posting = chat.sendMessage(given, ...more);
+        // React may render the question long after it has left, and a reload would then lose it.
+        queueMicrotask(() => chat.setMessages(keep));
+        return posting;
+      };
       if (!question || (question.role ?? "user") !== "user") return post(question);
       await sends.send(question, latest.current.chat.messages.at(-1)?.id, post);
     },
