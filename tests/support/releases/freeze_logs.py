@@ -8,6 +8,7 @@ produce, those are kept that reach a branch of the code which no shorter log rea
 
 import lzma
 import os
+import resource
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -26,6 +27,8 @@ from support.releases.frozen import RELEASES
 from support.releases.logs import FILE_NAME, Entry, FrozenLog, digests, under_revision
 from support.releases.long_chats import long_chats
 
+MEMORY_BYTES_MAX = 3 << 30
+
 
 def main() -> None:
     path = RELEASES / ".".join(__version__.split(".")[:2]) / FILE_NAME
@@ -40,6 +43,8 @@ def main() -> None:
 
 
 def freeze(recorded: Path, path: Path) -> None:
+    # A log without the state that its test began with may take any amount of memory.
+    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     logs = dict(long_chats())
     reached = set().union(*map(branches_of, logs.values()))
     # Each candidate keeps only its new branches. All of them together would take gigabytes.
