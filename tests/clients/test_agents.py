@@ -307,8 +307,9 @@ def test_an_ask_that_only_runs_the_approved_call_is_called_again(
 @pytest.mark.sampled
 @pytest.mark.parametrize("items", [["Look", calling("c")], [START, *ui_text("Look"), ui_call("c")]])
 async def test_a_stop_cancels_the_run_and_its_call_ends_as_unknown(
-    node: RunningNode, chat: Context, items: list[Any]
+    node: RunningNode, chat: Context, items: list[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("contextstore.responding.RETURN_S", 0.05)
     running, cancelled = asyncio.Event(), asyncio.Event()
 
     async def ask(_window: object) -> AsyncIterator[Any]:
