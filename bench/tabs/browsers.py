@@ -43,7 +43,10 @@ class Counts(msgspec.Struct):
     """The tabs that have got a stream from another node than the first."""
     begun: int = 0
     """The tabs that have got their first response."""
+    given_up: int = 0
+    """The tabs whose first response was a refusal."""
     refused: int = 0
+    """All refusals, also those of a tab that connects again."""
     refusal: str = ""
 
 
@@ -149,6 +152,7 @@ class BareTab:
         counts.begun += is_first
         if not is_ok:
             counts.refused += 1
+            counts.given_up += is_first
             counts.refusal = json.loads(body)["message"]
             await asyncio.sleep(0 if is_first else 1)
             return not is_first

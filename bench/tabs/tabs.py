@@ -219,7 +219,7 @@ def fail_over(number: int) -> None:
         empty_bytes = first.rss_bytes()
         with browsers(OUR_COMMAND, order) as (tabs, _):
             counts = tabs.wait(lambda counts: counts.begun == number)
-            held, before_s = number - counts.refused, first.cpu_s()
+            held, before_s = number - counts.given_up, first.cpu_s()
             with stepping(urls[:1]) as steps:
                 time.sleep(CHECK_S)
             cores = (first.cpu_s() - before_s) / CHECK_S
