@@ -177,7 +177,6 @@ class Refused(Exception):
 
 async def check(response: aiohttp.ClientResponse) -> None:
     if response.status == 503:
-        print(f"refused: {await response.text()}", file=sys.stderr)
         await asyncio.sleep(1)
         raise Refused
     response.raise_for_status()
