@@ -126,7 +126,7 @@ def test_w20_short_facts_all_stay_and_bring_no_ends_of_answers(window: Window):
     assert all(fact in text for fact in told) and "other questions" not in text
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outdated", "update"),
     [
@@ -207,7 +207,7 @@ def test_w21_a_pasted_order_is_quoted_only_between_the_ends_of_its_message(
     assert start < order < text.index(f"{request_}\n") and " … " in text[start:order]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "message",
     [

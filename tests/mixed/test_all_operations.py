@@ -96,6 +96,7 @@ def test_w1_w2_w8_h8_hold_after_any_operation_and_after_a_restore(seed: int) -> 
         run(live_and_move(Path(folder), seed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4))
 def test_w1_w2_w8_h8_hold_with_every_strategy(tmp_path: Path, seed: int) -> None:
     async def check() -> None:

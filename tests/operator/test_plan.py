@@ -55,6 +55,7 @@ def wanted(replicas: int, **changes: object) -> Desired:
     return replace(Desired(replicas, factor, NEW), **changes)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_leaders_stay_even_while_replicas_move() -> None:
     """Time is counted in reconciles here."""
     world = World(shard_count=32)

@@ -70,7 +70,7 @@ def streamed(http: httpx.Client, path: str, user: str, last_seq: int) -> str:
     return "\n".join(lines)
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_h10_no_marker_leaves_its_audience(node: RunningNode, seed: int) -> None:
     with Store(node.url) as store, httpx.Client(base_url=node.url) as http:

@@ -56,6 +56,7 @@ def run_examples(examples: list[str], node: RunningNode, folder: Path) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 def test_every_example_of_the_api_pages_works(tmp_path: Path) -> None:
     paths = sorted(DOCS.glob("api/*.md"), key=lambda path: (path.stem != "index", path))
     examples = [block for path in paths for block in blocks(path.read_text("utf-8"), "sh")]

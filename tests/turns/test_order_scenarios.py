@@ -125,6 +125,7 @@ def test_h12_a_tool_that_only_reads_is_safe_at_a_takeover(chat: Chat, site: Site
     tool.finish()
 
 
+@pytest.mark.slow
 def test_a_retry_waits_until_the_node_has_noticed_the_crash(chat: Chat, site: Site):
     chat.send("Oslo?", app=site.gated)
     chat.show(old := chat.model(), "It is")

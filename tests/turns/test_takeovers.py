@@ -193,6 +193,7 @@ async def test_h12_an_app_takes_only_its_own_turns(chat: Chat) -> None:
     assert await claim(chat, 1, app="other")
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_h12_a_backlog_is_handed_out_slowly(chat: Chat) -> None:
     for number in range(30):
