@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import llama_index.core  # type: ignore[import-not-found]
 import mem0
@@ -36,7 +36,7 @@ from llama_index.core.base.llms.types import ChatMessage  # type: ignore[import-
 from llama_index.core.memory import VectorMemoryBlock  # type: ignore[import-not-found]
 from llama_index.vector_stores.qdrant import QdrantVectorStore
 from qdrant_client import AsyncQdrantClient
-from tokenizers import Tokenizer
+from tokenizers import Tokenizer, Truncation
 
 MODEL, DIMENSIONS, TOKENS_MAX = "Xenova/all-MiniLM-L6-v2", 384, 256
 RANKED = 400
@@ -49,9 +49,10 @@ class Model:
     """all-MiniLM-L6-v2 as sentence-transformers runs it: the mean of the tokens, with length 1."""
 
     def __init__(self) -> None:
-        self._tokenizer = cast(Any, Tokenizer).from_file(hf_hub_download(MODEL, "tokenizer.json"))
-        self._tokenizer.no_padding()
-        self._tokenizer.enable_truncation(TOKENS_MAX)
+        tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+        tokenizer.padding = None
+        tokenizer.truncation = Truncation(max_length=TOKENS_MAX)
+        self._tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1
         onnxruntime.disable_telemetry_events()
