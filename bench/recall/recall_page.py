@@ -62,7 +62,7 @@ def _blocks(figures: Figures, picture: str) -> Iterator[str]:
         f"Written by `make bench NAME=recall DATA={figures.name}`."
         " The score is the share of questions with all their evidence in the window. **It is not"
         " the accuracy of answers**: no model answers, so do not compare it with published results."
-        " `auto` and `always` are values of the policy's `recall.when`."
+        " `auto` and `always` are values of `recall.when` here, not strategies."
     )
     yield f"![{TITLE}]({picture})"
     yield _table(figures)
