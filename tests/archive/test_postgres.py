@@ -241,6 +241,7 @@ def test_a_batch_that_is_not_in_order_is_not_joined() -> None:
         assert joined_columns(messages, contexts) is None
 
 
+@pytest.mark.slow
 def test_text_that_jsonb_cannot_store_is_kept_in_raw_only(dsn: str) -> None:
     async def check(postgres: Postgres) -> None:
         texts = ["a \x00 b", "a backslash before it: \\u0000", "\\\x00", "a pair \U0001f642"]

@@ -33,7 +33,6 @@ def status(node: RunningNode, *options: str) -> tuple[int, str]:
     return result.returncode, result.stdout.decode() + result.stderr.decode()
 
 
-@pytest.mark.slow
 def test_s3_a_cluster_of_three_nodes_survives_the_loss_of_one(tmp_path: Path) -> None:
     with three_nodes(tmp_path) as nodes:
         # A replica that was up to date can be behind again a moment later, so one read must do.

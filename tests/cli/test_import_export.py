@@ -511,7 +511,7 @@ def window_seqs(chat: str) -> set[int]:
     return {each["seq"] for each in send(f"{chat}/context")["messages"]}
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("selector", [(), ("--prefix", "a")], ids=["all", "selected"])
 def test_w3_pins_survive_an_export_and_an_import(
     node: RunningNode, selector: tuple[str, ...]
@@ -622,7 +622,7 @@ def test_h11_an_imported_chat_remembers_which_tools_need_an_approval(node: Runni
     assert json.loads(download(f"{node.url}/v1/contexts/ba"))["may_need_approval"] == ["pay"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command", ["export a.jsonl", "export a.jsonl.gz", "export --resume old", "backup create ."]
 )

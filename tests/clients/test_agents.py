@@ -411,7 +411,7 @@ def log_bytes(node: RunningNode) -> float:
     return float(re.findall(r"^contextstore_log_bytes_total (\S+)", metrics, re.MULTILINE)[0])
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize("calls_in_step", [1, 3, 30])
 @pytest.mark.parametrize("kind", ["messages", "chunks", "no steps", "only calls"])
 def test_an_answer_writes_at_most_three_times_its_size_to_the_log(

@@ -35,6 +35,7 @@ def test_passages_that_do_not_fit_are_left_out_with_their_sources(store, caplog)
     assert "Only 2 of 5 passages" in caplog.text
 
 
+@pytest.mark.slow
 def test_w10_passages_outlast_each_compaction_of_their_answer_and_no_note_quotes_them(store):
     chat = store.context("long-run", budget=1_500)
     model = Model(*[call(number) for number in range(12)])
@@ -307,6 +308,7 @@ def test_w24_a_request_that_was_made_after_an_erasure_is_exact(chat):
     assert chat.window("openai", for_seq=4).body["sent"]["exact"]
 
 
+@pytest.mark.slow
 def test_w24_a_prompt_with_the_date_is_kept_for_each_answer_also_in_a_fork(store):
     dice = random.Random(1)
     rules = " ".join(f"rule{dice.randrange(10**6)}" for _ in range(500))

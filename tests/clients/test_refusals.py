@@ -36,6 +36,7 @@ def test_a_lower_budget_is_for_one_model_and_survives_the_settings_of_calls(stor
     assert budget("gpt-4.1", budget=2_000) == 2_000
 
 
+@pytest.mark.slow
 def test_the_model_is_asked_again_at_most_twice_and_the_last_refusal_counts_too(store):
     chat = store.context("stubborn", budget=100_000)
     for number in range(100, 140):

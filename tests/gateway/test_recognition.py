@@ -122,6 +122,7 @@ def test_s8_a_right_guess_neither_finds_nor_changes_an_unnamed_chain(
     assert context_of(gateway.ask([*ids, user("More")], **options)) == context_of(theirs)
 
 
+@pytest.mark.slow
 def test_s8_equal_messages_give_no_right_to_the_rest_of_their_chain(gateway: Gateway, model: Model):
     """The second caller sends the last two turns of the first, with their ids."""
     history, name = [system("SECRET rules")], uuid4().hex

@@ -346,7 +346,7 @@ def test_w18_a_reply_in_a_result_stays_as_a_step_and_is_never_quoted(window: Win
     assert [each["role"] for each in sent if RULE in str(each["content"])] == ["tool"]
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 def test_a_model_gets_only_the_output_that_is_meant_for_it(window: Window):
     raw = {"link": "https://example.com/private/a1b2", "rows": list(range(5_000))}
     part = {"type": "tool-find", "toolCallId": "c", "state": "output-available", "input": {}}

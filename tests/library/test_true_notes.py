@@ -147,7 +147,7 @@ def test_w20_a_statement_is_never_quoted_without_its_correction(
     assert len(note(window(history[:401]))) < len("".join(facts(190))), "the room was contested"
 
 
-@pytest.mark.sampled
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("message", "misleading"),
     [

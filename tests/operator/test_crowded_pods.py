@@ -67,6 +67,7 @@ def test_a_pod_moves_when_a_machine_is_free_and_again_after_the_next_drain(run: 
     run(check)
 
 
+@pytest.mark.slow
 def test_a_pod_that_returns_to_its_place_is_not_moved_again(run: Run) -> None:
     async def check(operator: Operator) -> None:
         scheduler = await drained(operator)

@@ -198,6 +198,7 @@ def test_a_crowded_pod_moves_before_a_scale_down_and_no_step_is_a_risk() -> None
     assert (world.size, world.at[:3]) == (3, ["a", "c", "b"])
 
 
+@pytest.mark.slow
 def test_leaders_stay_even_in_a_scale_down_that_moves_a_pod() -> None:
     """The moved pod used to lead nothing until the end. Time is counted in reconciles here."""
     world = Machines(at=list("aabcc"), shard_count=32)

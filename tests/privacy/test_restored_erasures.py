@@ -155,6 +155,7 @@ async def test_events_are_refused_outside_a_restore_and_out_of_range(
         assert refused.value.status == status
 
 
+@pytest.mark.slow
 async def test_b4_no_client_sees_what_was_erased_since_the_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -145,6 +145,7 @@ def test_known_words_are_found_in_lines_and_before_trailing_blanks(name: str) ->
     assert asked == [",\n\n"], "the only new word"
 
 
+@pytest.mark.slow
 @each_encoding
 def test_code_and_indented_json_are_counted_by_known_words(name: str) -> None:
     asked: list[str] = []

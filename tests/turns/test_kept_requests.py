@@ -68,6 +68,7 @@ async def test_a_question_that_waits_with_other_instructions_adds_nothing_to_a_s
         assert 0 < await step(2) < 4_000
 
 
+@pytest.mark.slow
 async def test_a_prompt_with_the_date_takes_only_its_difference(tmp_path):
     rules, sizes = random.Random(1).randbytes(20_000).hex(), []
     async with served(tmp_path, shards=1) as one:

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from context_node.service.answers.orphans import HANDOVER_GRACE_S
 from context_node.service.answers.takeovers import BACKLOG_PER_S, CLAIMS_MAX
 from context_node.state.api.answers import LEASE_S
@@ -148,6 +150,7 @@ async def test_an_orphan_that_nobody_takes_is_abandoned_and_can_be_taken_later(c
     assert await chat.page() == ["A", "Done"]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_h12_old_turns_stay_as_they_are(chat: Chat) -> None:
     await chat.ask("A", **OWN)
