@@ -3,7 +3,8 @@
 The models have one layer, with real vocabularies and templates. Each chat grows to three times the
 limit. By the server's own count it must reach 0.9 of the room for input, and be refused at most
 once. Then three long chats run at once on the server's default slots, which share one context, and
-all their requests must be answered. Exits with 1 on a miss.
+all their requests must be answered. Only a stream of the first turn may fail: the gateway learns of
+the shared context from that abort, and cannot repeat a begun stream. Exits with 1 on a miss.
 """
 
 import re
@@ -71,13 +72,15 @@ def main() -> None:
             ):
                 misses += sum(not fills_the_room(gateway, model, case) for case in cases)
     with running_llama(LIMIT, model=LLAMA, slots=None) as llama:
-        print(f"Three chats at once, without the gateway: {answered(llama, '/v1', 'chat')} of 12")
+        alone = sum(answered(llama, "/v1", "chat"))
+        print(f"Three chats at once, without the gateway: {alone} of 12")
         for front in ("chat", "stream", "responses"):
             with running_gateway(None, str(llama.base_url)) as gateway:
-                count = answered(gateway.http, "", front)
+                counts = answered(gateway.http, "", front)
             warnings = "".join(gateway.running.errors).count("--parallel")
-            print(f"With it ({front}): {count} of 12; warnings that name --parallel: {warnings}")
-            misses += count != 12 or warnings != 1
+            print(f"With it ({front}): {sum(counts)} of 12; warnings about --parallel: {warnings}")
+            required = counts[1:] if front == "stream" else counts
+            misses += min(required) < 3 or warnings != 1
     print(f"{misses} misses")
     sys.exit(1 if misses else 0)
 
@@ -131,8 +134,8 @@ def refusals(gateway: Gateway) -> int:
     return sum(map(int, re.findall(r'calls_total{outcome="(?:overflow|refused)"} (\d+)', page)))
 
 
-def answered(http: httpx.Client, root: str, front: str) -> int:
-    """Run four turns of three long chats at once, and return the number of whole answers."""
+def answered(http: httpx.Client, root: str, front: str) -> list[int]:
+    """Run four turns of three long chats at once, and return the whole answers of each turn."""
 
     def ask(seed: int, turns: int) -> bool:
         history = history_of(Case(LLAMA, front), turns, seed)
@@ -145,7 +148,7 @@ def answered(http: httpx.Client, root: str, front: str) -> int:
 
     seeds = [uuid4().int for _ in range(3)]  # The server has none of these chats in its cache.
     with ThreadPoolExecutor(3) as pool:
-        return sum(sum(pool.map(ask, seeds, [turns] * 3)) for turns in range(16, 20))
+        return [sum(pool.map(ask, seeds, [turns] * 3)) for turns in range(16, 20)]
 
 
 if __name__ == "__main__":
