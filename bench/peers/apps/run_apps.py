@@ -49,8 +49,16 @@ SESSIONS = [
     Agent("smolagents", drivers.smolagents, tool=READ, kept=(TASK,), chats=None),
     Session("aider", drivers.aider, kept=(RULE,)),
     Agent("pi", drivers.pi, tool=READ),
-    # After a resume its first question lacks the date, and unequal messages are never one chat.
-    Agent("qwen-code", drivers.qwen_code, tool=("run_shell_command", cat), chats=2),
+    # It summarizes its first turn, which loses the task with a scripted model. That begins a second
+    # chat, and after each of the four turns it has the model extract memories in another.
+    Agent(
+        "qwen-code",
+        drivers.qwen_code,
+        tool=("run_shell_command", cat),
+        tokens_min=90_000,
+        kept=(RULE,),
+        chats=6,
+    ),
     Agent("opencode", drivers.opencode, tool=("bash", cat)),
     Agent(
         "opencode, unlisted limit of 131,072",

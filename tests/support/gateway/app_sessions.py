@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import httpx
 
 import contextstore
+from context_windows.formats.turns import RECEIVED_TEXT
 from support.gateway.gateways import running_gateway
 from support.gateway.model_server import Json, chunk, common_prefix_length
 from support.machine.waiting import wait_until
@@ -214,13 +215,15 @@ def _call(number: int, name: str, arguments: Json) -> Json:
 
 
 def _text(request: Json) -> str:
-    """Without white space: a window may join blocks, and neighbouring messages of one role."""
+    """Without white space: a window may join blocks, and neighbouring messages of one role. Also
+    without the answer that a window puts between a tool result and a user message."""
     items = [{"content": request.get("instructions")}, *request.get("input", ())]
     texts = []
     for item in request.get("messages", items):
         content = item.get("content") or item.get("output") or ""
         texts += [content] if isinstance(content, str) else [part["text"] for part in content]
-    return "".join("".join(texts).split())
+    said = "".join(text for text in texts if text != RECEIVED_TEXT)
+    return "".join(said.split())
 
 
 def _cached_share(requests: list[Json]) -> float:
