@@ -9,7 +9,7 @@ TRUNCATION = "context_node.cluster.replication.maintenance.schedules"
 LOG = "context_node.storage.log.log_store"
 LOG_WRITER = "context_node.cluster.replication.engine"
 PENDING = "context_node.cluster.replication.pending"
-LOG_FILE = "context_node.storage.log.log_file"
+OPTIONS = "context_node.server.options"
 FLUSHER = "context_node.cluster.replication.flusher"
 
 MUTANTS = (
@@ -113,7 +113,7 @@ MUTANTS = (
     Mutant(
         "the log is not synced",
         "P2; Jepsen on NATS 2.12.1",
-        ((LOG_FILE, 'synchronous: Synchronous = "FULL"', 'synchronous: Synchronous = "OFF"'),),
+        ((OPTIONS, 'synchronous: Synchronous = "FULL"', 'synchronous: Synchronous = "OFF"'),),
     ),
     Mutant(
         "a truncation forgets the vote",
@@ -157,6 +157,11 @@ MUTANTS = (
         "changes that were flushed during a checkpoint count as part of it",
         "P7, I16",
         (
+            (
+                MAINTENANCE,
+                'has stopped."""\n        async with replica.flusher.lock:\n',
+                'has stopped."""\n        if True:\n',
+            ),
             (
                 MAINTENANCE,
                 "        is_done = await self._worker.run(partial(replica.store.checkpoint, self._wal_limit()))\n",
