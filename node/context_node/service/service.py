@@ -222,7 +222,7 @@ class Service:
             check_derived=self.erasures.check_derived,
         )
         turn_log = TurnLog(
-            self.appends, self.writes, histories, self.answers, common["write_locks"], feature_level
+            self.appends, self.writes, histories, self.answers, common["write_locks"]
         )
         self.takeovers = Takeovers(
             **common, log=turn_log, histories=histories, answers=self.answers
@@ -241,7 +241,6 @@ class Service:
             appends=self.appends,
             histories=histories,
             answers=self.answers,
-            feature_level=feature_level,
         )
         self.drafts = Drafts(
             **common,

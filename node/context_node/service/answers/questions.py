@@ -46,7 +46,6 @@ from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import TurnResult
 from context_node.state.api.views import TurnState
 from context_node.state.apply.checks import check_active
-from context_node.state.shard.members import MEMBERS_LEVEL
 from context_node.state.shard.turns import Question
 from context_windows.formats.senders import Sender
 from context_windows.messages.audience import is_for_page
@@ -143,8 +142,7 @@ class Questions:
     def _key(self, ref: ContextRef, writer: Writer, seq: int, sender: Sender) -> bytes:
         if writer.has_passages:  # Only its own request can search for it, and check it.
             return senders.own_key(seq)
-        has_keys = self.log.feature_level.reached() >= MEMBERS_LEVEL
-        return senders.batch_key(ref.context, sender) if has_keys else b""
+        return senders.batch_key(ref.context, sender)
 
     async def _still_waiting(self, ref: ContextRef, parent_seq: int) -> list[Question]:
         """Return the waiting questions that have no answer on the branch up to `parent_seq`."""

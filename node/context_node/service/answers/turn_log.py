@@ -29,7 +29,6 @@ from context_node.service.answers.steps import Change
 from context_node.service.answers.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.writes import Writes
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.write_locks import WriteLocks
 from context_node.state.api.answers import Interruption, Piece, with_piece
@@ -43,8 +42,6 @@ from context_node.state.api.marks import ENDING, LEASE, LEFT_OUT, UNFINISHED, Ma
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
 from context_node.state.api.turns import Passage
-from context_node.state.shard.approvals import TOOLS_LEVEL
-from context_node.state.shard.prompts import REQUESTS_LEVEL
 from context_node.state.shard.turns import (
     WAITING_MAX,
     Batch,
@@ -68,7 +65,6 @@ class TurnLog:
     histories: HistoryReader
     answers: LiveAnswers
     write_locks: WriteLocks
-    feature_level: FeatureLevel
 
     async def start(
         self,
@@ -250,7 +246,7 @@ class TurnLog:
         turn = replace(turn.after(steps.ACTIONS[ending]), caller=old.caller_of(batch))
         new = replace(old, waiting=rest) if old.state == "running" else turn.followed_by(rest, old)
         is_offered = old.state == ending == "abandoned" and old.caller is not None
-        if is_offered and self.feature_level.reached() >= TOOLS_LEVEL:
+        if is_offered:
             new = replace(old, waiting=rest, dropped=(*old.dropped, *batch))
         await self._propose(ref, new, Append([steps.ending_alone(turn, ending)]))
 
@@ -430,7 +426,7 @@ class TurnLog:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
             change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq, passages=block)
-            if ref.exists and self.feature_level.reached() >= REQUESTS_LEVEL:
+            if ref.exists:
                 last = self._handed(ref)
                 change = requests.recording(ref, last, change)
                 append = await estimates.with_usage(

@@ -52,7 +52,6 @@ from context_node.service.answers.turn_log import TurnLog
 from context_node.service.answers.withdrawn_answers import WithdrawnAnswers
 from context_node.service.answers.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, read, write
@@ -70,8 +69,7 @@ from context_node.state.api.turns import Begin, ToolCall, TurnResult, Write
 from context_node.state.api.views import TurnView
 from context_node.state.apply.checks import check_active, check_version
 from context_node.state.messages.file_references import with_files_from
-from context_node.state.shard.approvals import TOOLS_LEVEL, Approvals
-from context_node.state.shard.prompts import REQUESTS_LEVEL
+from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import Trial, turn_ended
 from context_windows.preparation.new_messages import NewMessage
@@ -101,7 +99,6 @@ class Turns(Operations):
     appends: Appends
     histories: HistoryReader
     answers: LiveAnswers
-    feature_level: FeatureLevel
     _begins: Counter[str] = field(default_factory=Counter)
     """For each context, how many requests to begin a turn have its lock or wait for it."""
 
@@ -242,13 +239,13 @@ class Turns(Operations):
 
     async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
         is_new, earlier = not ref.exists, ref.newest
-        intent = read_begin(request, self.now_ms(), await self._guard(ref, request), user)
+        intent = read_begin(request, self.now_ms(), self._guard(ref, request), user)
         result = await self.write_locks.repeat(ref.id, partial(self.questions.begin, ref, intent))
         if not result.is_own:
             return result
 
         async def follow_policy() -> None:
-            guarded, judged = await self._guard(ref, request)
+            guarded, judged = self._guard(ref, request)
             if ref.is_run_by(request.token) and guarded != ref.turn.guarded:
                 await self.log.change(ref, replace(ref.turn, guarded=guarded, judged=judged))
 
@@ -276,7 +273,7 @@ class Turns(Operations):
             return result
         return replace(result, query=await passages.query(StoredAnswers(self.histories, ref)))
 
-    async def _guard(self, ref: ContextRef, request: Begin) -> Guard:
+    def _guard(self, ref: ContextRef, request: Begin) -> Guard:
         """Return the guard for a request's writer, and let the context remember what the request
         says about approvals."""
         judged = request.may_need_approval
@@ -286,14 +283,13 @@ class Turns(Operations):
         if new != old and ref.has_members:  # One person's definitions lift no need for another.
             new = ToolRules(new).adding(old.always, old.conditional).approvals
         if new != old:
-            await self.feature_level.require(TOOLS_LEVEL, "Stored approvals")
             ref.approvals = new
         return rules.guard(judged)
 
     async def _follow_needs(self, ref: ContextRef, output: Output) -> None:
         """Guard the tools whose need was stored while the turn ran, before this output counts."""
         names = handouts.new_needs(turn := ref.turn, ref.tool_rules())
-        if not names or self.feature_level.reached() < TOOLS_LEVEL:
+        if not names:
             return
         answered = calls.result_ids(part for each in output.messages for part in each.parts)
         with ref.unchanged():
@@ -409,8 +405,6 @@ class Turns(Operations):
 
     async def _note_outcome(self, ref: ContextRef, writing: Writing) -> TurnResult | None:
         """Act on what a write shows of the provider's response. Returns the writer's news."""
-        if self.feature_level.reached() < REQUESTS_LEVEL:
-            return None
         if isinstance(writing, End | Refused) and (refusal := remedies.refusal_in(writing)):
             if isinstance(writing, Refused):
                 return await self.refusals.remedy(ref, refusal)
