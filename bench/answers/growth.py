@@ -58,7 +58,7 @@ TURNS = 30
 QUICK_NODE = f"""
 import sys
 from context_node.cli import main
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 drafts.TICK_S /= {SPEED_UP}
 sys.exit(main())
 """

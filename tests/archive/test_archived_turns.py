@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from support.api.http_api import Api
 from support.archive.archived_nodes import archived_node
 from support.archive.view_checks import assert_views_agree

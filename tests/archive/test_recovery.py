@@ -15,7 +15,7 @@ import pytest
 from context_node.jobs.archive import archiver, owners
 from context_node.jobs.archive.errors import ArchiveError
 from context_node.jobs.backup.format import Restored
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from support.api.service_calls import append, history, list_ids
 from support.archive import archive_rows
 from support.archive.archive_calls import query, rows_with

@@ -12,7 +12,7 @@ from context_node.jobs.backup.catalog import list_entries, manifest_path, newest
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import plan_restore, restore_id
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from context_node.service.transfer import backups
 from context_node.state.api.errors import Unavailable, Unprocessable
 from context_node.state.api.requests import (

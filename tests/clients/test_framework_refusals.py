@@ -11,7 +11,7 @@ import pytest
 
 from clients.test_agent_recipes import LONG, RECIPES, App, calling, worker_command
 from clients.test_agent_recipes_typescript import WORDS
-from context_node.service.answers.remedies import FILTERED, TOO_LARGE
+from context_node.service.answers.refusals.remedies import FILTERED, TOO_LARGE
 from contextstore import Context
 from formats.provider import Answer, Provider, Rejection, Request, running
 from formats.provider.answers import steps_since_question

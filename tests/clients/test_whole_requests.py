@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from context_node.service.answers.remedies import FILTERED
+from context_node.service.answers.refusals.remedies import FILTERED
 from contextstore import Context
 from formats import validators
 from formats.provider import Answer, Call, Meter, Provider, Rejection, Request, running

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.service.answers.messages import Stored, answer_text, as_new
-from context_node.service.answers.responses import judge
+from context_node.service.answers.content.messages import Stored, answer_text, as_new
+from context_node.service.answers.content.responses import judge
 from context_node.state.messages.histories import write_history
 from context_windows.formats import FormatError, write_window
 from formats.replays.chat import Chat, Policy, prepare_messages

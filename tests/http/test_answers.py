@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from context_node.base.config.settings import HttpLimits
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from contextstore import AsyncStore
 from support.api.http_api import Api, Response
 from support.machine.waiting import until

@@ -14,9 +14,9 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = (ROOT / "node/context_node", ROOT / "library/context_windows")
 OWNERS = (
     *("messages", "state/messages", "formats", "readers", "frameworks"),
-    *("service/pages", "service/answers/browser.py"),
-    *("service/answers/calls.py", "service/answers/responses.py"),
-    *("service/answers/tool_parts.py", "service/answers/passages.py"),
+    *("service/pages", "service/answers/beginning/browser.py"),
+    *("service/answers/content/calls.py", "service/answers/content/responses.py"),
+    *("service/answers/content/tool_parts.py", "service/answers/entries/passages.py"),
     "http/schema/result_fields.py",
 )
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")

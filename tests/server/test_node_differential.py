@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from context_node.state.api.views import ContextView
 from support.api.service_calls import everything
 from support.fault_runs.node_lives import random_write

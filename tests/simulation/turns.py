@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from context_node.service.service import Service
 from simulation.clients import Clients, Lost, NotSent
 from simulation.validator import Validator

@@ -5,11 +5,15 @@ from typing import Any, get_args
 import pytest
 from msgspec.structs import replace
 
-from context_node.service.answers.decisions import Standing, decide
-from context_node.service.answers.intents import read_write
-from context_node.service.answers.late_writes import classify
-from context_node.service.answers.orphans import orphan_of, with_needed_callers, without_caller
-from context_node.service.answers.responses import FINISH_REASONS, judge
+from context_node.service.answers.beginning.decisions import Standing, decide
+from context_node.service.answers.content.responses import FINISH_REASONS, judge
+from context_node.service.answers.ending.late_writes import classify
+from context_node.service.answers.shared.intents import read_write
+from context_node.service.answers.shared.orphans import (
+    orphan_of,
+    with_needed_callers,
+    without_caller,
+)
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Write
 from context_node.state.api.views import TurnState

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from support.machine.effort import seeds
 from support.nodes.in_process import run
 from support.releases.builds import python_of

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from context_node.service.answers import refusals
+from context_node.service.answers.refusals import refusals
 from context_node.state.shard.commands import encode_command
 from support.nodes.in_process import served
 from support.requests.scripts import call, question

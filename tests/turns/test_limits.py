@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from context_node.base.security.api_keys import create_key
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from contextstore import Store
 from contextstore.events import DeletedEvent
 from support.machine.waiting import until, wait_until

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from context_node.service.answers.questions import Questions
+from context_node.service.answers.beginning.questions import Questions
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.preparation import MessagePreparer
 from context_node.service.windows.window_reads import WindowReads

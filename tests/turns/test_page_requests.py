@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from context_node.service.answers import browser
-from context_node.service.answers.intents import PageTools
+from context_node.service.answers.beginning import browser
+from context_node.service.answers.shared.intents import PageTools
 from context_node.state.api.errors import InvalidRequest
 from support.turns.outputs import AiSdk, Json, ModelCall, with_decisions
 from support.turns.stories import MODEL, Chat, in_virtual_time

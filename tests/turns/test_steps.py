@@ -5,11 +5,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from context_node.service.answers import handouts, orphans, tool_parts
-from context_node.service.answers.intents import End, Output, Pause, Store
-from context_node.service.answers.messages import Stored
-from context_node.service.answers.steps import RESTORED, Change, Step, next_step
-from context_node.service.answers.writes import meaning_of
+from context_node.service.answers.content import tool_parts
+from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.entries.steps import RESTORED, Change, Step, next_step
+from context_node.service.answers.shared import orphans
+from context_node.service.answers.shared.intents import End, Output, Pause, Store
+from context_node.service.answers.writing import handouts
+from context_node.service.answers.writing.writes import meaning_of
 from context_node.state.api.answers import LEASE_S
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import CAUSE, ERROR, Marks

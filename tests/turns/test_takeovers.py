@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from context_node.service.answers.orphans import HANDOVER_GRACE_S
-from context_node.service.answers.takeovers import BACKLOG_PER_S, CLAIMS_MAX
+from context_node.service.answers.beginning.takeovers import BACKLOG_PER_S, CLAIMS_MAX
+from context_node.service.answers.shared.orphans import HANDOVER_GRACE_S
 from context_node.state.api.answers import LEASE_S
 from support.api.memory_http import MemoryHttp
 from support.turns.outputs import AiSdk, Json, ModelCall

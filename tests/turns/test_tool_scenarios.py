@@ -14,7 +14,7 @@ import httpx
 import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
-from context_node.service.answers.orphans import patience_s
+from context_node.service.answers.shared.orphans import patience_s
 from support.machine.waiting import wait_until
 from support.nodes.in_process import Served, served
 from support.turns.apps import APPS, App

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from context_node.base.security.api_keys import create_key
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from context_node.state.api.turns import Progress
 from context_node.state.shard.turns import TRANSITIONS
 from contextstore import RateLimited, Store

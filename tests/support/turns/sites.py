@@ -8,7 +8,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from context_node.service.answers import drafts
+from context_node.service.answers.live import drafts
 from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.errors import ApiError
 from context_node.storage.databases.rows import StateDigest

@@ -14,7 +14,7 @@ from context_node.http.routing import HANDLER, JSON, WRITE, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import LiveBody
 from context_node.http.schema.responses import LiveResponse, LiveStatus, Problem
-from context_node.service.answers.drafts import SAVE_TICKS
+from context_node.service.answers.live.drafts import SAVE_TICKS
 from context_node.state.api.errors import (
     ApiError,
     InvalidRequest,

@@ -3,8 +3,8 @@
 import msgspec
 
 from context_node.http.calls import Call
-from context_node.service.answers import senders
-from context_node.service.answers.messages import Stored
+from context_node.service.answers.content import senders
+from context_node.service.answers.content.messages import Stored
 from context_node.state.api.errors import MessageNotFound, NotYours
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.shard.turns import WAITING_MAX

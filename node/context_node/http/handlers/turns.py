@@ -27,9 +27,9 @@ from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, Withdr
 from context_node.http.schema.queries import BeginQuery, WriteQuery
 from context_node.http.schema.responses import StopResponse, TurnResponse, WithdrawResponse
 from context_node.http.users import no_such_chat
-from context_node.service.answers import browser
-from context_node.service.answers.messages import has_content
-from context_node.service.answers.passages import sources
+from context_node.service.answers.beginning import browser
+from context_node.service.answers.content.messages import has_content
+from context_node.service.answers.entries.passages import sources
 from context_node.service.answers.turns import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.service.pages.shown_ids import last_shown, shown_seq

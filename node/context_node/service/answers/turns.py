@@ -15,19 +15,24 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers import (
-    calls,
-    handouts,
-    owners,
-    passages,
-    remedies,
-    requests,
-    senders,
-    tool_parts,
+from context_node.service.answers.beginning import owners
+from context_node.service.answers.beginning.questions import Questions
+from context_node.service.answers.beginning.takeovers import Takeovers
+from context_node.service.answers.content import calls, senders, tool_parts
+from context_node.service.answers.content.messages import (
+    Stored,
+    answer_text,
+    has_content,
+    stays_open,
 )
-from context_node.service.answers.context_ref import ContextRef
-from context_node.service.answers.ended_turns import EndedTurns
-from context_node.service.answers.intents import (
+from context_node.service.answers.ending.ended_turns import EndedTurns
+from context_node.service.answers.ending.stops import meant_by_stop
+from context_node.service.answers.entries import passages, requests
+from context_node.service.answers.entries.turn_log import TurnLog
+from context_node.service.answers.refusals import remedies
+from context_node.service.answers.refusals.refusals import Refusals
+from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.intents import (
     End,
     GivePassages,
     HandOver,
@@ -40,17 +45,12 @@ from context_node.service.answers.intents import (
     read_begin,
     read_write,
 )
-from context_node.service.answers.kept_calls import KeptCalls
-from context_node.service.answers.live_answers import LiveAnswers
-from context_node.service.answers.messages import Stored, answer_text, has_content, stays_open
-from context_node.service.answers.questions import Questions
-from context_node.service.answers.refusals import Refusals
-from context_node.service.answers.stops import meant_by_stop
-from context_node.service.answers.stored_answers import StoredAnswers
-from context_node.service.answers.takeovers import Takeovers
-from context_node.service.answers.turn_log import TurnLog
-from context_node.service.answers.withdrawn_answers import WithdrawnAnswers
-from context_node.service.answers.writes import meaning_of
+from context_node.service.answers.shared.live_answers import LiveAnswers
+from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.answers.withdrawals.kept_calls import KeptCalls
+from context_node.service.answers.withdrawals.withdrawn_answers import WithdrawnAnswers
+from context_node.service.answers.writing import handouts
+from context_node.service.answers.writing.writes import meaning_of
 from context_node.service.appends.appends import Appends, Stepped
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context, find_seq

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from context_node.service.answers.messages import name_of
-from context_node.service.answers.tool_parts import newest, parsed, shown_input
+from context_node.service.answers.content.messages import name_of
+from context_node.service.answers.content.tool_parts import newest, parsed, shown_input
 from context_node.state.api.marks import MARKS, AnswerKey, Marks, Outcome
 from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.formats.writing.grouping import shown_pieces

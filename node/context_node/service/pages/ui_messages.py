@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from context_node.service.answers import calls, tool_parts
-from context_node.service.answers.responses import FINISH_REASON
-from context_node.service.answers.tool_parts import ToolPart
+from context_node.service.answers.content import calls, tool_parts
+from context_node.service.answers.content.responses import FINISH_REASON
+from context_node.service.answers.content.tool_parts import ToolPart
 from context_node.service.pages.rows import Part, Row, with_outcome
 from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED, AnswerKey
 from context_node.state.api.views import TurnView

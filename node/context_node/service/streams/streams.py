@@ -15,7 +15,7 @@ from itertools import takewhile
 
 from context_node.admission.streams import StreamBudget, StreamMemory
 from context_node.control.placement.shard_ids import shard_for
-from context_node.service.answers.live_answers import LiveAnswers
+from context_node.service.answers.shared.live_answers import LiveAnswers
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read

@@ -1,0 +1,1 @@
+"""Begins a turn: for a new question, a retry, a regeneration, a decision or a takeover."""

@@ -1,0 +1,51 @@
+"""Starts another answer to a question, on a new branch."""
+
+from context_node.service.answers.beginning import other_people
+from context_node.service.answers.beginning.added import Added
+from context_node.service.answers.beginning.new_turns import begun, new_turn
+from context_node.service.answers.content import senders
+from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.entries.turn_log import TurnLog
+from context_node.service.answers.shared.intents import Writer
+from context_node.service.answers.shared.stored_answers import Answer, StoredAnswers
+from context_node.state.api.errors import Stale
+from context_node.state.api.turns import TurnResult
+from context_node.state.apply.checks import conflict
+
+
+async def regenerate(
+    log: TurnLog, history: StoredAnswers, writer: Writer, question: Stored, answer: Answer
+) -> TurnResult:
+    """Begin a turn in place of `answer`. What was added behind the newest answer, such as a
+    question that waits, is copied to the new branch, so that it stays on the page."""
+    ref = history.ref
+    ref.check_answerable(question)
+    if await history.is_inside_earlier_answer(answer):
+        raise conflict(
+            ref.context,
+            "An earlier answer has gone on behind this question, and would leave the page. Ask"
+            " the question again, with a new id.",
+        )
+    is_newest = ref.newest is not None and ref.turn.last == answer.last
+    waiting = [each.seq for each in ref.turn.waiting] if is_newest else []
+    shared_seq = ref.meta.tree.branch(answer.start_seq).shared_seq(ref.meta.branch)
+    cut_seq, is_checked = min(shared_seq, answer.start_seq - 1), writer.user is not None
+    await other_people.require_none_after(history, cut_seq, question.sender, is_checked, waiting)
+    if ref.state == "running":
+        with ref.unchanged():
+            running = await history.message(ref.turn.last.seq)
+        if not senders.is_sender(writer.user, running):
+            raise conflict(ref.context, "Somebody else's answer is running. Try again after it.")
+    if ref.state in ("running", "paused"):
+        await log.interrupt(ref, "stopped")
+        raise Stale("The stop may have brought an earlier answer back.")
+    added = await Added.behind(history, answer, answer.start_seq)
+    if not added.has_all_waiting:
+        await log.drop_waiting(ref, "stopped")
+        added = added.without_waiting()
+
+    kept = answer.before(answer.start_seq)
+    turn = new_turn(ref, answer.first, answer.last, writer)
+    await log.restart(ref, turn, answer.start_seq, answer=writer.first_form)
+    await added.copy(log, ref)
+    return begun(ref, question.seq, kept.steps)

@@ -1,0 +1,69 @@
+"""Keeps the questions of several people apart. This module is pure.
+
+Invariant: a turn answers the questions of one sender, with the model and the tools of their
+requests (H10).
+"""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+
+from context_node.service.answers.content import marks
+from context_node.service.answers.content.messages import Stored
+from context_node.state.api.errors import NotYours
+from context_node.state.shard.context import Context
+from context_node.state.shard.turns import Question
+from context_windows.formats.senders import SENT_BY, Sender, sender_of
+from context_windows.messages.audience import is_for_page
+from context_windows.messages.parts import encode_json
+from context_windows.preparation.new_messages import NewMessage
+
+
+def sender_of_new(message: NewMessage) -> Sender:
+    return sender_of({"metadata": message.metadata, "source": message.source})
+
+
+def signed(message: NewMessage, user: str | None, name: str = "") -> NewMessage:
+    """Return a message that says who has sent it. `user` is None if the app has named none."""
+    given = sender_of({"metadata": message.metadata})
+    sender = Sender(given.user if user is None else user, name or given.name)
+    return (
+        message if sender == given else marks.with_fields(message, {SENT_BY: sender.mark or None})
+    )
+
+
+def batch_key(context: Context, sender: Sender) -> bytes:
+    """Return the `Question.key` of a request whose settings are in force. Instructions do not
+    count, because they may have the time in them."""
+    config = context.meta.config
+    named = encode_json([sender, config.alias, config.model, config.policy.ref])
+    return blake2b(named + context.preamble.tools, digest_size=8).digest()
+
+
+def own_key(seq: int) -> bytes:
+    """Return the `Question.key` of a question that no other turn may answer than its own."""
+    return b"seq-%d" % seq
+
+
+def joining(waiting: Sequence[Question], key: bytes) -> int:
+    """Return how many of the waiting questions a turn with this key may answer."""
+    others = (index for index, each in enumerate(waiting) if each.key not in (key, b""))
+    return next(others, len(waiting))
+
+
+def is_foreign(message: Stored, question: Stored) -> bool:
+    """Whether somebody else has sent a message."""
+    return are_different(message.sender, question.sender)
+
+
+def are_different(other: Sender, own: Sender) -> bool:
+    """An app's own additions have no name, and count as anybody's."""
+    return other.user != own.user or (bool(other.name and own.name) and other.name != own.name)
+
+
+def is_sender(user: str | None, question: Stored) -> bool:
+    return user is None or (question.sender.user == user and is_for_page(question.fields))
+
+
+def require_sender(user: str | None, question: Stored) -> None:
+    if not is_sender(user, question):
+        raise NotYours("Only the person who has asked a question can do this.")

@@ -1,0 +1,1 @@
+"""Stops turns, and serves the writer of a turn that has ended."""

@@ -1,0 +1,1 @@
+"""Gives a turn another window after its model's provider has refused one."""

@@ -1,0 +1,55 @@
+"""Works out what a provider's refusal means for the budget and the user. This module is pure."""
+
+import json
+
+from context_node.service.answers.shared.intents import End, Refused, Writing
+from context_windows.refusals import Reading, Reason, TooLong, read_refusal
+
+ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
+"""How much of a limit that an error states is kept free for the answer."""
+BLIND_SHARE = 0.6
+"""The new budget as a share of the refused window, if the error's numbers do not explain it."""
+ROOM_TOKENS_MIN = 500
+"""No refusal leaves less than this for messages. So small a window is not what was too large."""
+
+FILTERED = "The content filter of the model's provider has blocked this. Ask in another way."
+TOO_LARGE = "The request was too large for the model. Try again, or send a shorter message."
+_SENTENCES: dict[Reason | None, str] = {
+    "tokens": TOO_LARGE,
+    "bytes": TOO_LARGE,
+    "filter": FILTERED,
+    "file": "The model's provider could not read a file. Send it again, or go on without it.",
+}
+_PASSING_STATUSES = 408, 409, 429
+
+
+def refusal_in(writing: Writing) -> Reading | None:
+    """Return the refusal that a write reports, as an error or by a finish reason."""
+    if isinstance(writing, End | Refused) and writing.refusal is not None:
+        return read_refusal(writing.refusal.status, writing.refusal.body)
+    bodies = [json.dumps({"finish_reason": each}) for each in writing.output.reasons]
+    readings = [read_refusal(200, each) for each in bodies]
+    return next((each for each in readings if each.reason), None)
+
+
+def lower_budget(stated: TooLong, used_tokens: int, fixed_tokens: int) -> int | None:
+    """Return the budget after a refusal of a window with `used_tokens`, or None if less input would
+    not help. `fixed_tokens` are those of the instructions and tools."""
+    budget = int(used_tokens * BLIND_SHARE)
+    if limit := stated.limit:
+        if (stated.prompt_tokens or limit) < limit / 2:
+            return None  # The app's ceiling for the answer is too high.
+        ratio = max(1.0, (stated.prompt_tokens or 0) / max(1, used_tokens))
+        explained = int((limit - min(limit * ANSWER_SHARE, ANSWER_TOKENS_MAX)) / ratio)
+        budget = explained if explained < used_tokens else budget
+    budget = max(budget, fixed_tokens + ROOM_TOKENS_MIN)
+    return budget if budget < used_tokens else None
+
+
+def sentence_for_user(reading: Reading) -> str | None:
+    """Say why an answer has failed, without a word of the provider's, which may have secrets."""
+    if (sentence := _SENTENCES.get(reading.reason)) or reading.status == 200:
+        return sentence
+    may_pass = reading.status in _PASSING_STATUSES or reading.status >= 500
+    advice = " Try again." if may_pass else ""
+    return f"The model's provider has responded with the status {reading.status}.{advice}"

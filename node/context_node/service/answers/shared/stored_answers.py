@@ -1,0 +1,545 @@
+"""Finds a question's answer in the history.
+
+Only the newest turn has a record. A repeat of any older question gets what the messages themselves
+say, so this also works for imported chats.
+"""
+
+from collections import deque
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec.structs import replace
+
+from context_node.service.answers.content import senders, tool_parts
+from context_node.service.answers.content.calls import open_calls, result_ids, tool_calls
+from context_node.service.answers.content.marks import with_marks
+from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.content.responses import judge
+from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.orphans import uncertain_tools
+from context_node.service.history import HistoryReader, with_patches
+from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
+from context_node.service.tool_rules import is_among
+from context_node.state.api.answers import Ending
+from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
+from context_node.state.api.marks import KEPT, Outcome
+from context_node.state.api.requests import MessageName
+from context_node.state.api.turns import Decision, ToolCall
+from context_node.state.apply.checks import conflict
+from context_node.state.shard.branches import Branch
+from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.shard_state import not_found
+from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, batches_of
+from context_node.state.window.stored_items import recent_info
+from context_windows.formats.rules.request_rules import tool_name
+from context_windows.messages.audience import is_for_page
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
+from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.ranges import Range
+
+READ_MESSAGES, READ_BYTES = 16, 1 << 20
+"""How much of the history is read at a time. Most answers directly follow their question."""
+
+MESSAGES_MAX, MESSAGES_BYTES_MAX = 200, 8 << 20
+"""How much of a long answer is returned: its newest messages."""
+
+VARIANTS_MAX = 16
+"""How many of a question's newest answers are searched, as for a repeated regeneration."""
+
+
+@dataclass(slots=True)
+class Answer:
+    """What follows a question on one branch."""
+
+    first: Question
+    last: Question
+    """The oldest and the newest question that it answers, or would answer."""
+    messages: deque[Stored] = field(default_factory=deque)
+    start_seq: int = 0
+    """The first message that the model wrote after it had seen `last`, or 0 if there is none."""
+    calls: tuple[str, ...] = ()
+    ending: Ending | None = None
+    is_superseded: bool = False
+    """Whether it has no ending, but a later turn follows it."""
+
+    @property
+    def newest(self) -> Stored:
+        return self.messages[-1]
+
+    @property
+    def is_unfinished(self) -> bool:
+        return bool(self.messages) and self.newest.marks.is_unfinished
+
+    @property
+    def has_calls(self) -> bool:
+        parts = [part for message in self.messages for part in message.parts]
+        return any(part_kind(part) in (CALL, CALL_AND_RESULT) for part in parts)
+
+    @property
+    def steps(self) -> list[bytes]:
+        """Its finished messages, without the empty one that marks the start of a retry."""
+        return [
+            each.body
+            for each in self.messages
+            if not each.marks.is_unfinished
+            and (each.marks.ending or each.has_content or each.is_erased)
+        ]
+
+    @property
+    def retry_seq(self) -> int:
+        """The first message that a retry leaves behind: the one with the ending, or the results of
+        cancelled calls before it. Those calls can still run."""
+        *earlier, last = self.messages
+        while earlier and earlier[-1].is_result("cancelled"):
+            if not self.is_unbroken_from(earlier[-1].seq):
+                break
+            last = earlier.pop()
+        return last.seq
+
+    def interruption_seq(self, token: str) -> int:
+        """Return the first message that the node wrote when it took the turn from this token."""
+        *earlier, last = self.messages
+        while earlier:
+            is_own = earlier[-1].marks.lease == token
+            if not (is_own or earlier[-1].is_result("cancelled")):
+                break
+            last = earlier.pop()
+        return last.seq
+
+    def is_unbroken_from(self, seq: int) -> bool:
+        """Whether no other message stands between its messages from `seq` on. A branch that began
+        at `seq` would take such a message off the page."""
+        own = [message.seq for message in self.messages if message.seq >= seq]
+        return own == [*range(seq, seq + len(own))]
+
+    def has_id(self, id: str | None) -> bool:
+        return bool(self.messages) and self.newest.id == id
+
+    def before(self, seq: int) -> Answer:
+        """Return the answer without its messages from `seq` on. With 0, all stay."""
+        kept = Answer(self.first, self.last)
+        for message in self.messages:
+            if not seq or message.seq < seq:
+                kept.add(message)
+        return kept
+
+    def calls_from(self, seq: int, outcome: Outcome) -> set[str]:
+        """Return the calls that get this outcome in the messages from `seq` on. None do for 0."""
+        later = [message for message in self.messages if 0 < seq <= message.seq]
+        return {id for message in later for id in message.marks.calls_with(outcome)}
+
+    def agrees_with(self, decision: Decision, turn: Turn) -> bool:
+        """Whether a decision only repeats what has become of its call."""
+        if decision.call_id in turn.approved:
+            return decision.approved
+        for message in reversed(self.messages):
+            for tool in tool_parts.among(message.parts):
+                if tool.approval and tool.approval_id == decision.call_id:
+                    return tool.approval.get("approved") is decision.approved
+            if decision.call_id in result_ids(message.parts):
+                outcome = message.marks.outcomes.get(decision.call_id)
+                return outcome in ((None, "unknown") if decision.approved else ("denied",))
+        return False
+
+    def add(self, message: Stored) -> None:
+        self.messages.append(message)
+        bytes_max = max(MESSAGES_BYTES_MAX, len(message.body))
+        while len(self.messages) > MESSAGES_MAX or (
+            sum(len(each.body) for each in self.messages) > bytes_max
+        ):
+            self.messages.popleft()
+        self.calls = open_calls(self.calls, message.parts)
+        if message.marks.ending is not None:
+            self.ending = message.marks.ending
+        elif message.is_erased and message.role == "assistant":
+            self.ending = "stopped"  # Its metadata is gone, and nothing may bring its text back.
+        elif message.marks.turn is None and not (self.calls or self.is_unfinished):
+            # It was appended without a turn, so only its shape shows whether it is final.
+            self.ending = judge([message.as_new()], (), ()).ending
+
+
+@dataclass(frozen=True, slots=True)
+class StoredAnswers:
+    """Reads one context's history. The methods raise `ContextNotFound` after its purge."""
+
+    histories: HistoryReader
+    ref: ContextRef
+
+    async def message(self, seq: int) -> Stored:
+        return (await self._read([(seq, seq)]))[0]
+
+    async def within(self, ranges: list[Range]) -> list[Stored]:
+        return [each async for each in self._after(Branch(ranges), 0)]
+
+    async def steps(self, first: int, last: int) -> list[Stored]:
+        """Return the finished messages of turns from `first` to `last`, on the branch of `last`."""
+        branch = Branch(self.ref.meta.tree.branch(last).between(first, last))
+        found = [each async for each in self._after(branch, first - 1)]
+        return [each for each in found if each.marks.turn and not each.marks.is_unfinished]
+
+    async def calls(self, turn: Turn) -> list[ToolCall]:
+        """Return the tool calls of a turn that have no result yet, in the model's order."""
+        found: dict[str, ToolCall] = {}
+        seq = turn.last_seq
+        while len(found) < len(set(turn.calls)) and seq > turn.first.seq:
+            for call in tool_calls((await self.message(seq)).parts):
+                if call.id in turn.calls:
+                    found.setdefault(call.id, call)
+            seq = self.ref.meta.tree.parent(seq)
+        waiting = [found[id] for id in turn.calls if id in found]
+        return [replace(call, approved=call.id in turn.approved) for call in waiting]
+
+    async def results_after(self, seq: int) -> list[NewMessage]:
+        """Return the results of the tools that were running when the question `seq` arrived."""
+        meta, results = self.ref.meta, []
+        async with aclosing(self._after(meta.branch, seq)) as messages:
+            async for message in messages:
+                had_content = message.has_content or message.is_erased
+                if (message.role == "assistant" and had_content) or seq not in meta.branch:
+                    break
+                if result_ids(message.parts) and meta.is_visible(message.seq):
+                    # An erasure finds the copy by its id.
+                    id = next_copy_id(self.ref.replica, self.ref.context, message.name)
+                    results.append(replace(with_marks(message.as_new(), {}), id=id))
+        return results
+
+    async def is_withdrawn(self, seq: int) -> bool:
+        """Whether the question that message `seq` answers is hidden, or it or a step is erased."""
+        asked, meta = (await self.question(seq)).seq, self.ref.meta
+        branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)
+        return self.ref.is_hidden(asked) or any(asked <= each and each in branch for each in erased)
+
+    async def unread_questions(self, steers: bool) -> list[int]:
+        """Return the questions that the running turn's model must not read, in order: those that
+        wait, those that were appended after its draft, and the later ones of other people. Unless
+        its writer `steers`, it reads no later question at all."""
+        meta, turn = self.ref.meta, self.ref.turn
+        unread = {each.seq for each in turn.waiting}
+        for seq, _ in meta.history.questions:
+            if seq <= turn.last.seq or seq not in meta.branch or seq in unread:
+                continue
+            if not steers or 0 < turn.draft_seq < seq or await self._is_foreign(seq, turn.last.seq):
+                unread.add(seq)
+        return sorted(unread)
+
+    async def joining(self) -> int:
+        """Return how many of the waiting questions the running turn may answer too. Its settings
+        must be in force."""
+        if not (waiting := self.ref.turn.waiting):
+            return 0
+        asked = await self.message(self.ref.turn.last.seq)
+        return senders.joining(waiting, senders.batch_key(self.ref.context, asked.sender))
+
+    async def _is_foreign(self, seq: int, question_seq: int) -> bool:
+        message = await self.message(seq)
+        is_said = message.marks.turn is None and not (message.is_hidden or message.is_erased)
+        return is_said and senders.is_foreign(message, await self.message(question_seq))
+
+    async def question(self, name: MessageName) -> Stored:
+        """Return the question with this seq or id, or else the one that this message answers.
+        Raises `MessageNotFound`."""
+        replica, context = self.ref.replica, self.ref.context
+        message = await self.message(find_seq(replica, context, name))
+        if not message.is_question and (id := message.marks.question_id):
+            with suppress(MessageNotFound):  # Other questions may stand between the two.
+                message = await self.message(find_seq(replica, context, id))
+        while not message.is_question:
+            if not (parent := context.meta.tree.parent(message.seq)):
+                raise MessageNotFound(f"The message {name} follows no question of a user.")
+            message = await self.message(parent)
+        if isinstance(name, str) or message.seq == name:
+            return await self._on_page(message)
+        return message
+
+    async def _on_page(self, question: Stored) -> Stored:
+        """Return the copy of a question that a regeneration has made, if that has replaced it."""
+        ref = self.ref
+        if question.seq not in ref.meta.branch:
+            for seq in find_copies(ref.replica, ref.context, question.name):
+                if seq in ref.meta.branch:
+                    return await self.message(seq)
+        return question
+
+    async def added_behind(self, answer: Answer, seq: int) -> list[Stored] | None:
+        """Return the messages that were added to the active branch since the message `seq` of
+        `answer`. None if that is not the newest answer there: all later messages belong to it."""
+        name, added, turn = answer.newest.marks.turn, list[Stored](), self.ref.newest
+        if answer.newest.is_erased:  # It has lost its marks.
+            name = answer.first.id
+        if name is None or seq not in self.ref.meta.branch:
+            return None
+        has_waiting = bool(turn and (turn.waiting or turn.dropped))
+        skipped = [name]
+        if turn is not None and turn.dropped and turn.first.id == name:
+            # They wait again, so their endings stay behind.
+            skipped += [batch[0].id for batch in batches_of(turn.dropped)]
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
+            async for message in messages:
+                if message.marks.turn in skipped or message.is_erased:
+                    continue
+                follows_question = any(each.is_question for each in added)
+                is_aside = bool(await self._aside_question(message))
+                is_said = message.role == "assistant" and not (is_aside or message.is_hidden)
+                is_answer = is_said and follows_question
+                # A question that was stopped before its first word must not hide one that waits.
+                is_passed = has_waiting and message.is_bare_stop
+                if not is_passed and (is_answer or message.marks.turn is not None):
+                    return None
+                added.append(message)
+                if len(added) > WAITING_MAX:
+                    raise conflict(
+                        self.ref.context,
+                        f"More than {WAITING_MAX} messages were added behind this answer, and"
+                        " would leave the page. Ask the question again, with a new id.",
+                    )
+        return added
+
+    async def in_window_order(
+        self, added: Sequence[Stored], question_seq: int
+    ) -> tuple[list[Stored], list[Stored]]:
+        """Split messages that were added after a question into those that the window shows before
+        it, and the others. Both lists have the window's order."""
+        # An aside has the position of the message that it precedes, and comes first.
+        positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
+        positions |= {each.seq: question_seq for each in added if KEPT in each.metadata}
+        ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
+        before = [each for each in ordered if positions[each.seq] <= question_seq]
+        return before, ordered[len(before) :]
+
+    async def askers_after(self, seq: int) -> AsyncGenerator[Stored]:
+        """Yield the questions of the active branch that stand, or are answered, after `seq`."""
+        known: set[str | None] = {None}
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
+            async for message in messages:
+                if message.is_question and is_for_page(message.fields) and not message.is_erased:
+                    known.add(message.id)
+                    yield message
+                elif message.marks.turn not in known:
+                    known.add(message.marks.turn)
+                    yield await self.question(message.seq)
+
+    async def is_inside_earlier_answer(self, answer: Answer) -> bool:
+        """Whether `answer` only says that its question was stopped while it waited, and the turn
+        that it waited for has gone on behind it."""
+        ref, seq = self.ref, answer.start_seq
+        if seq not in ref.meta.branch or not answer.messages[0].is_bare_stop:
+            return False
+        async with aclosing(self._after(ref.meta.branch, seq)) as messages:
+            async for message in messages:
+                if (name := message.marks.turn) is not None and not message.is_bare_stop:
+                    asked = find_copies(ref.replica, ref.context, name)
+                    return any(
+                        each < answer.first.seq and each in ref.meta.branch for each in asked
+                    )
+        return False
+
+    async def is_safe_for(self, caller: Caller) -> bool:
+        """Whether the newest turn may go on with nobody watching: each call of unknown outcome
+        that the model would read is one of the caller's safe tools."""
+        turn = self.ref.turn
+        messages = await self._since_last_answer(turn.tip_seq)
+        safe = {tool_name(name) for name in caller.safe_tools}
+        return all(is_among(name, safe) for name in uncertain_tools(messages, turn))
+
+    async def _since_last_answer(self, seq: int) -> list[Stored]:
+        """Return the messages up to `seq` that follow the last answer that has ended by itself or
+        by a stop. There are at most `MESSAGES_MAX`."""
+        branch, found = self.ref.meta.tree.branch(seq), list[Stored]()
+        while len(found) < MESSAGES_MAX and (ranges := branch.before(seq + 1, READ_MESSAGES)):
+            for message in await self._read(ranges, descending=True):
+                if message.marks.ending in ("completed", "length", "stopped"):
+                    return found[::-1]
+                found.append(message)
+                seq = message.seq - 1
+        return found[::-1]
+
+    async def end_of(self, first: Stored) -> int:
+        """Return the last of the messages that a page shows as one with `first`."""
+        end_seq, own = first.seq, first.marks.key
+        if first.role != "assistant":
+            return end_seq
+        async with aclosing(self._after(self._branch_through(end_seq), end_seq)) as messages:
+            async for message in messages:
+                other = message.marks.key
+                if other == own and not message.is_question:
+                    end_seq = message.seq
+                elif other or not own:  # Only a turn's answer goes on after a question.
+                    break
+        return end_seq
+
+    async def first_said_after(self, seq: int) -> int | None:
+        """Return the active branch's first question or answer after message `seq`, if any."""
+        async with aclosing(self._after(self.ref.meta.branch, seq)) as messages:
+            async for message in messages:
+                if message.role in ("user", "assistant") and is_for_page(message.fields):
+                    return message.seq
+        return None
+
+    def _branch_through(self, seq: int) -> Branch:
+        """Return the active branch if it has message `seq`, and otherwise the newest that has."""
+        meta = self.ref.meta
+        if seq in meta.branch:
+            return meta.branch
+        return meta.tree.branch(meta.tree.newest_leaf(seq, meta.last_seq))
+
+    async def previous_answer(self, seq: int) -> int:
+        """If message `seq` is an empty answer that ends the chat, return the end of a branch that
+        has an earlier answer in its place. Otherwise return 0."""
+        meta = self.ref.meta
+        siblings = meta.tree.siblings([seq]).get(seq, []) if seq in meta.branch else []
+        if not siblings or self.ref.turn.waiting or not (await self.message(seq)).is_empty_answer:
+            return 0
+        # The earlier answer's branch must have each later message too, or a copy of it.
+        needed = []
+        async with aclosing(self._after(meta.branch, seq)) as later:
+            async for message in later:
+                if COPY not in message.name:
+                    return 0
+                needed.append(find_copies(self.ref.replica, self.ref.context, message.name))
+        # The branch that the user has left last comes first. It need not have the newest answer.
+        ends = [*siblings, *[head for head, _ in meta.tree.left]][-VARIANTS_MAX:]
+        for end in reversed(ends):
+            branch = meta.tree.branch(end)
+            other = next((each for each in siblings if each in branch), None)
+            has_later = all(any(each in branch for each in copies) for copies in needed)
+            if other and has_later and not (await self.message(other)).is_empty_answer:
+                return end
+        return 0
+
+    async def check_repeat(self, seq: int, sent: NewMessage) -> None:
+        """Raise `IdempotencyConflict` if `sent` has the id of the stored message `seq`, but
+        other content. Metadata may differ, as a webhook's event id does at each delivery."""
+        stored = await self.message(seq)
+        own = _content(stored.role, stored.parts, stored.file_key)
+        if not stored.is_erased and own != _content(sent.role, sent.parts, sent.file_key):
+            raise IdempotencyConflict(
+                "This id was used before for other content; nothing was stored. To edit a"
+                " question, send it with a new id and `replaces`.",
+                ids=[sent.id],
+                seqs=[seq],
+                seq=seq,
+            )
+
+    async def answer(self, question: Stored, through: int) -> Answer:
+        """Return the answer to a question, on the active branch if that has the message `through`,
+        and otherwise on the newest branch that has it."""
+        asked, branch = Question(question.seq, question.name), self._branch_through(through)
+        search = _Search(question, Answer(asked, asked), {asked.id: asked})
+        async with aclosing(self._after(branch, asked.seq)) as messages:
+            async for message in messages:
+                is_first = not search.answer.messages
+                if is_first and 0 < await self._aside_question(message) <= asked.seq:
+                    continue
+                search.note(message)
+                if search.answer.ending:
+                    break
+        return search.answer
+
+    async def whole_answer(self, seq: int) -> list[Stored]:
+        """Return all messages of the answer that has message `seq` or answers it, however many."""
+        answer = await self.answer(await self.question(seq), seq)
+        if not answer.messages:
+            return []
+        name, last_seq = answer.newest.marks.turn, answer.newest.seq
+        if name is None:
+            return [*answer.messages]
+        ranges = self.ref.meta.tree.branch(last_seq).between(answer.first.seq, last_seq)
+        return [each for each in await self.within(ranges) if each.marks.turn == name]
+
+    async def _aside_question(self, message: Stored) -> int:
+        """Return the seq before which the window shows a message without a turn, or 0. Such a
+        message, like a reminder that was appended while the question waited, is not its answer."""
+        if message.role != "assistant" or message.marks.turn is not None:
+            return 0
+        ranges = [(message.seq, message.seq)]
+        rows = await self.histories.stored_messages(self.ref.replica, self.ref.context, ranges)
+        return max([recent_info(row.info).precedes for row in rows], default=0)
+
+    async def regenerated(self, answer: Answer, name: str) -> int:
+        """Return the newest variant of an answer that was regenerated under this name, or 0."""
+        # The start of an answer moves when a question joins it, so earlier variants begin before.
+        seqs = [each.seq for each in answer.messages if each.seq < answer.start_seq]
+        siblings = self.ref.meta.tree.siblings([*seqs, answer.start_seq])
+        variants = [each for seq in seqs for each in siblings.get(seq, ())]
+        variants += siblings.get(answer.start_seq, [answer.start_seq])
+        for variant in reversed(variants[-VARIANTS_MAX:]):
+            if (await self.message(variant)).marks.regenerate == name:
+                return variant
+        return 0
+
+    async def _after(self, branch: Branch, seq: int) -> AsyncGenerator[Stored]:
+        while ranges := branch.after(seq, READ_MESSAGES):
+            for message in await self._read(ranges):
+                seq = message.seq
+                yield message
+            if seq < branch.head:
+                await pause(self.ref.replica)
+
+    async def _read(self, ranges: list[Range], descending: bool = False) -> list[Stored]:
+        replica, context = self.ref.replica, self.ref.context
+        rows = await self.histories.read(
+            replica, context, ranges, descending=descending, bytes_max=READ_BYTES
+        )
+        if not rows:
+            raise not_found(context.id)
+        return [Stored.decode(body) for _, body in with_patches(replica, context, rows)]
+
+
+@dataclass(slots=True)
+class _Search:
+    """Picks a question's answer from the messages after it, among which other turns may stand."""
+
+    question: Stored
+    answer: Answer
+    questions: dict[str, Question]
+    """The question and those after it, by id. A turn that answers any of them answers the first."""
+    name: str | None = None
+    """The mark `turn` of the answer's messages. None if they were appended without a turn."""
+    foreign: set[str] = field(default_factory=set)
+    """The ids of the questions from the first of another person on. Their turns are not its own."""
+
+    def note(self, message: Stored) -> None:
+        answer, name = self.answer, message.marks.turn
+        # In answers that release 0.3 stored, the name of a regeneration follows the question's id.
+        id = message.marks.question_id or ""
+        asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
+        if name is None and message.is_hidden and not self.question.is_hidden:
+            return  # No model reads it, so it is neither a question nor an answer.
+        if name is None and message.metadata.get(KEPT) is True:
+            return  # It only repeats a call of a withdrawn answer.
+        if message.is_question and asked is None and name is None and self._is_foreign(message):
+            self.foreign.add(message.name)
+        elif name in self.foreign:
+            answer.is_superseded |= message.has_content
+        elif message.is_question and asked is None:
+            self.questions[message.name] = last = Question(message.seq, message.name)
+            answer.last = answer.last if answer.messages else last
+        elif not answer.messages:
+            if asked is not None or (name is None and message.role == "assistant"):
+                self.name, answer.start_seq = name, message.seq
+                if asked is not None and name is not None:
+                    answer.first = self.questions.get(name, Question(answer.first.seq, name))
+                    answer.last = asked
+                answer.add(message)
+        elif name == self.name or (message.is_erased and message.role != "user"):
+            if asked is not None and asked != answer.last:
+                answer.start_seq, answer.last = message.seq, asked
+            answer.add(message)
+        elif name is not None:
+            # A question that was stopped while it waited leaves only an ending in another turn.
+            is_mark = message.marks.ending is not None and not message.has_content
+            answer.is_superseded |= not is_mark
+        elif result_ids(message.parts) and len(self.questions) > 1:
+            # An edit has stopped the turn, and has taken its results to this branch.
+            answer.is_superseded = True
+
+    def _is_foreign(self, message: Stored) -> bool:
+        is_known = not (message.is_erased or self.question.is_erased)
+        return bool(self.foreign) or (is_known and senders.is_foreign(message, self.question))
+
+
+def _content(role: str, parts: object, file_key: str) -> bytes:
+    # Each request marks the stubs of its files with a key of its own.
+    return msgspec.json.encode([role, parts], order="sorted").replace(file_key.encode(), b"")

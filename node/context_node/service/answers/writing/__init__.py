@@ -1,0 +1,1 @@
+"""Takes the writes of a running turn, and hands out its tool calls."""
