@@ -13,8 +13,8 @@ from simulation.clients import Clients, Lost, NotSent
 from simulation.validator import Validator
 from simulation.world import World
 from support.api.memory_http import MemoryHttp
-from support.turns.reference import Broken
-from support.turns.workload import RandomChat
+from support.random_chats.chats import RandomChat
+from support.random_chats.turn_reference import Broken
 
 CHATS = 3
 TICK_S = 0.1

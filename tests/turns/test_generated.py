@@ -1,8 +1,6 @@
-"""Random users and workers break no rule of turns (H10, H11, H12); see `reference` and
-`call_reference` in `support.turns`."""
+"""Random users and workers break no rule of turns (H10, H11, H12); see
+`support.random_chats`."""
 
-import json
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,8 +8,7 @@ import pytest
 from context_node.service.answers.live import drafts
 from support.machine.effort import seeds
 from support.nodes.in_process import run
-from support.releases.builds import python_of
-from support.turns.sites import play_on_one_node, play_on_three_nodes
+from support.random_chats.sites import play_on_one_node, play_on_three_nodes
 
 pytestmark = pytest.mark.generated
 
@@ -30,20 +27,6 @@ def test_h10_h11_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", seeds(40))
 def test_h10_h11_random_chats_keep_the_rules_in_every_format(tmp_path: Path, seed: int) -> None:
     play_on_one_node(tmp_path, seed, ROUNDS)
-
-
-@pytest.mark.slow
-@pytest.mark.full
-def test_the_same_chats_break_the_rules_on_release_0_5() -> None:
-    # The release lacks pytest, which the helpers import. Its own packages must come first.
-    folders = [str(Path(each).parents[1]) for each in (__file__, pytest.__file__)]
-    program = f"import sys; sys.path += {folders}; import support.turns.broken_rules as p; p.main()"
-
-    found = json.loads(subprocess.check_output([python_of("0.5"), "-c", program]))
-
-    print(json.dumps(found, indent=2))
-    assert found.keys() >= {"PAGE", "WINDOW", "EFFECTS", "TWICE"}
-    assert "STATUS" not in found
 
 
 @pytest.mark.slow

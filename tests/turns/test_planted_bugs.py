@@ -132,8 +132,8 @@ def test_the_source_has_the_code_that_a_planted_bug_replaces(name: str) -> None:
 
 def broken_rule(seed: int) -> str | None:
     # A bug must be planted before the node's modules are imported.
-    from support.turns.reference import Broken
-    from support.turns.sites import play_on_one_node
+    from support.random_chats.sites import play_on_one_node
+    from support.random_chats.turn_reference import Broken
 
     with TemporaryDirectory() as folder:
         try:

@@ -8,7 +8,7 @@ import json
 from collections import Counter
 from dataclasses import dataclass
 
-from support.turns.reference import (
+from support.random_chats.turn_reference import (
     CANCELLED,
     Message,
     Round,

@@ -5,12 +5,12 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from support.turns.call_reference import Call
+from support.random_chats.call_reference import Call
+from support.random_chats.turn_reference import Json, Kind, Origin, Writer, id_of, of_kind, words_in
 from support.turns.outputs import CUT, EMPTY, WHOLE, AiSdk, ModelCall, OpenAi
-from support.turns.reference import Json, Kind, Origin, Writer, id_of, of_kind, words_in
 
 if TYPE_CHECKING:
-    from support.turns.workload import RandomChat
+    from support.random_chats.chats import RandomChat
 
 Action = Callable[[], Awaitable[None]]
 
@@ -180,7 +180,7 @@ class Worker:
         if self._undecided:
             return {self._pause: 8, self._fail: 0.7}
         weights = {self._hand_over: 0.5} if self._names_app else {}
-        if self._chat.has_step_limits and self.writer.results and not self._text:
+        if self.writer.results and not self._text:
             weights |= {self._reach_limit: 2}
         if not self._has_window:
             return weights | {self._read_window: 8, self._fail: 0.5}

@@ -16,9 +16,8 @@ from functools import partial
 from random import Random
 from typing import Any, Protocol
 
-from support.turns.call_reference import Call, CallReference
-from support.turns.outputs import OUTPUTS, AiSdk, with_decisions
-from support.turns.reference import (
+from support.random_chats.call_reference import Call, CallReference
+from support.random_chats.turn_reference import (
     BROKEN,
     Broken,
     Json,
@@ -31,7 +30,8 @@ from support.turns.reference import (
     require,
     words_in,
 )
-from support.turns.worker import LIVE, TAKEOVERS, Action, Worker, together
+from support.random_chats.worker import LIVE, TAKEOVERS, Action, Worker, together
+from support.turns.outputs import OUTPUTS, AiSdk, with_decisions
 
 WORKERS_MAX = 4
 """Two that compete for the turn, and two that may be late."""
@@ -55,9 +55,6 @@ class Site(Protocol):
 
 class RandomChat:
     """A chat's user, and the workers that serve the user's requests."""
-
-    has_step_limits = True
-    """Release 0.5 lacks that ending."""
 
     def __init__(self, site: Site, id: str, seed: int) -> None:
         self.id, self.random = id, Random(seed)

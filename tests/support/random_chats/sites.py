@@ -20,7 +20,7 @@ from support.machine.tokenizers import preload
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import Clock, NodeLife, options
-from support.turns.workload import RandomChat
+from support.random_chats.chats import RandomChat
 
 
 class OneNode:
