@@ -10,8 +10,8 @@ from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.steps import RESTORED, Change, Step, next_step
 from context_node.service.answers.shared import orphans
 from context_node.service.answers.shared.intents import End, Output, Pause, Store
-from context_node.service.answers.writing import handouts
-from context_node.service.answers.writing.writes import meaning_of
+from context_node.service.answers.writing import handouts, writes
+from context_node.service.answers.writing.writes import Situation
 from context_node.state.api.answers import LEASE_S
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import CAUSE, ERROR, Marks
@@ -46,7 +46,14 @@ def ui(*parts: Any) -> NewMessage:
 
 
 def written(old: Turn, writing: Store | Pause | End) -> Step:
-    return next_step(old, *meaning_of(writing, old, None, []))
+    match writing:
+        case Store():
+            meaning = writes.of_store(writing, Situation(old))
+        case Pause():
+            meaning = writes.of_pause(writing, Situation(old))
+        case End():
+            meaning = writes.of_end(writing, Situation(old))
+    return next_step(old, *meaning)
 
 
 def marks(step: Step) -> Marks:

@@ -10,9 +10,11 @@ from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
 from context_node.service.answers.beginning.approvals import Approvals
+from context_node.service.answers.beginning.begins import Begins
 from context_node.service.answers.beginning.questions import Questions
 from context_node.service.answers.beginning.takeovers import Takeovers
 from context_node.service.answers.ending.ended_turns import EndedTurns
+from context_node.service.answers.ending.stops import Stops
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.live.drafts import Drafts
 from context_node.service.answers.live.live_text import LiveText
@@ -20,6 +22,9 @@ from context_node.service.answers.refusals.refusals import Refusals
 from context_node.service.answers.shared.live_answers import LiveAnswers
 from context_node.service.answers.turns import Turns
 from context_node.service.answers.withdrawals.withdrawn_answers import WithdrawnAnswers
+from context_node.service.answers.writing.needs import Needs
+from context_node.service.answers.writing.replies import Replies
+from context_node.service.answers.writing.writers import Writers
 from context_node.service.appends.appends import Appends
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
@@ -155,7 +160,7 @@ class Service:
             settings=settings,
             has_archive=has_archive,
             random_bytes=random_bytes,
-            stop_turn=lambda context_id: self.turns.stop_before_deletion(context_id),
+            stop_turn=lambda context_id: self.stops.stop_before_deletion(context_id),
         )
         self.compactions = Compactions(
             **common, writes=self.writes, loader=loader, preparer=preparer
@@ -228,24 +233,40 @@ class Service:
             **common, log=turn_log, histories=histories, answers=self.answers
         )
         self.withdrawn_answers = WithdrawnAnswers(**common, log=turn_log)
-        self.turns: Turns = Turns(
+        self.stops: Stops = Stops(turn_log, shards)
+        ended = EndedTurns(turn_log, histories)
+        refusals = Refusals(turn_log, settings, now_ms)
+        needs, replies = Needs(turn_log), Replies(turn_log)
+        questions = Questions(turn_log, Approvals(turn_log), self.appends, histories, self.answers)
+        self.turns = Turns(
             **common,
-            log=turn_log,
-            questions=Questions(
-                turn_log, Approvals(turn_log), self.appends, histories, self.answers
+            begins=Begins(
+                log=turn_log,
+                questions=questions,
+                takeovers=self.takeovers,
+                refusals=refusals,
+                needs=needs,
+                replies=replies,
+                shards=shards,
+                now_ms=now_ms,
             ),
-            ended=EndedTurns(turn_log, histories),
-            refusals=Refusals(turn_log, settings, common["now_ms"]),
+            writers=Writers(
+                log=turn_log,
+                ended=ended,
+                refusals=refusals,
+                needs=needs,
+                replies=replies,
+                shards=shards,
+            ),
+            stops=self.stops,
             withdrawn=self.withdrawn_answers,
-            takeovers=self.takeovers,
-            appends=self.appends,
-            histories=histories,
             answers=self.answers,
         )
         self.drafts = Drafts(
             **common,
             takeovers=self.takeovers,
-            turns=self.turns,
+            stops=self.stops,
+            ended=ended,
             log=turn_log,
             answers=self.answers,
         )

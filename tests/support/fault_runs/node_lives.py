@@ -26,7 +26,7 @@ import apsw
 from context_node.base.config.settings import MaintenanceLimits
 from context_node.cluster.replication.engine import Engine
 from context_node.server.options import NodeOptions
-from context_node.service.answers.turns import TurnStep
+from context_node.service.answers.writing.replies import TurnStep
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError, ContextNotFound, Overloaded
 from context_node.state.api.requests import (

@@ -30,7 +30,7 @@ from context_node.http.users import no_such_chat
 from context_node.service.answers.beginning import browser
 from context_node.service.answers.content.messages import has_content
 from context_node.service.answers.entries.passages import sources
-from context_node.service.answers.turns import TurnStep
+from context_node.service.answers.writing.replies import TurnStep
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.service.pages.shown_ids import last_shown, shown_seq
 from context_node.state.api.errors import (

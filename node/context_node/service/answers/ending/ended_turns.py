@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -30,8 +31,12 @@ class EndedTurns:
     log: TurnLog
     histories: HistoryReader
 
-    async def resume(self, ref: ContextRef, token: str) -> None:
-        """See `Turns.resume_abandoned`."""
+    async def resume_abandoned(self, ref: ContextRef, token: str) -> None:
+        """Give an abandoned turn back to its writer, who was alive after all, unless the chat has
+        gone on. The ending that the node wrote stays on a branch."""
+        await self.log.write_locks.repeat(ref.id, partial(self._resume, ref, token))
+
+    async def _resume(self, ref: ContextRef, token: str) -> None:
         turn = ref.newest
         if turn is None or (turn.token, turn.state, turn.waiting) != (token, "abandoned", ()):
             return

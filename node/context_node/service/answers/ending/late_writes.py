@@ -10,7 +10,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from context_node.service.answers.content import calls, tool_parts
-from context_node.service.answers.shared.intents import End, Start, Writing
+from context_node.service.answers.shared.intents import End, Pause, Start, Writing
 from context_windows.preparation.new_messages import NewMessage
 
 LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refused"]
@@ -20,6 +20,12 @@ LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refu
 - `results_in_draft`: a save of a UI message that has such results. A writer that was frozen sends
   it before it learns that it has lost the turn.
 """
+
+
+def goes_on(writing: Writing) -> bool:
+    """Whether a write does more than give its turn up, so that a lost turn is worth resuming."""
+    names_calls = isinstance(writing, Pause) and bool(writing.undecided)
+    return bool(writing.output.messages or writing.output.started) or names_calls
 
 
 def classify(

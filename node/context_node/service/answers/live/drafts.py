@@ -16,12 +16,13 @@ from msgspec.structs import replace
 from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.beginning.takeovers import Takeovers
+from context_node.service.answers.ending.ended_turns import EndedTurns
+from context_node.service.answers.ending.stops import Stops
 from context_node.service.answers.entries.steps import Change
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared import orphans
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.live_answers import Draft, LiveAnswers, LiveContext, Spawn
-from context_node.service.answers.turns import Turns
 from context_node.service.lookups import find_context, pause
 from context_node.service.positions import find_positions
 from context_node.service.routing import On, Operations, read, write
@@ -64,7 +65,8 @@ _ABANDONED = ListFilter(ListContexts(turn=("abandoned",), order="-updated_at"))
 class Drafts(Operations):
     """Takes the text and the heartbeats of running turns."""
 
-    turns: Turns
+    stops: Stops
+    ended: EndedTurns
     takeovers: Takeovers
     log: TurnLog
     answers: LiveAnswers
@@ -138,7 +140,7 @@ class Drafts(Operations):
         """Look up a context's turn, and give it back to this writer if it was abandoned."""
         async with self.write_locks.hold(context_id):
             replica, _ = await find_context(self.shards, context_id)
-            await self.turns.resume_abandoned(ref := ContextRef(replica, context_id), token)
+            await self.ended.resume_abandoned(ref := ContextRef(replica, context_id), token)
             self.answers.discover(replica, ref.context)
             live = self.answers.of(replica, context_id)
             live.note_turn(ref.newest)
@@ -239,7 +241,7 @@ class Drafts(Operations):
             await self.log.close_draft(ref)
         elif _is_overdue(live):
             next_seqs = [] if is_running else [each.seq for each in turn.waiting[:1]]
-            await self.turns.end(ref, "abandoned", running=is_running, waiting=next_seqs)
+            await self.stops.end(ref, "abandoned", running=is_running, waiting=next_seqs)
 
     async def _seal(self, live: LiveContext, seqs: list[int], ending: Interruption) -> None:
         """End drafts that belong to no turn."""

@@ -18,6 +18,7 @@ from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals import remedies
 from context_node.service.answers.refusals.suspects import Suspects
 from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.intents import Output
 from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.service.contexts.settings import ContextSettings
 from context_node.state.api.requests import Append
@@ -54,19 +55,39 @@ class Refusals:
             return result
         suspects = await self._suspects(ref, refusal)
         trial = suspects and suspects.next_trial(ref.turn.trial)
-        budget = 0 if trial else await self.lower_budget(ref, refusal)
+        budget = 0 if trial else await self._lower_budget(ref, refusal)
         if not (trial or budget):
             return result
         turn = replace(ref.turn, refusals=ref.turn.refusals + 1, trial=trial or ref.turn.trial)
         await self.log.change(ref, turn)
         return replace(result, asks_again=True, token_budget=budget)
 
+    async def note_output(self, ref: ContextRef, output: Output) -> TurnResult | None:
+        """Confirm the turn's trial if its model has spoken. Returns the writer's news."""
+        if ref.turn.trial is None or not remedies.has_spoken(output, self.log.draft_so_far(ref)):
+            return None
+        return TurnResult("running", hidden=await self._confirm_trial(ref))
+
+    async def note_last_output(self, ref: ContextRef, output: Output) -> TurnResult | None:
+        """As `note_output`, for a write that ends the turn. After a refusal, only the next question
+        can gain from a lower budget."""
+        if (refusal := remedies.refusal_in(output)) and refusal.reason is not None:
+            return TurnResult("failed", token_budget=await self._lower_budget(ref, refusal))
+        return await self.note_output(ref, output)
+
     async def mark(self, ref: ContextRef, refusal: Reading) -> Reason | None:
         """Return the mark `REFUSED` for an answer that ends with this refusal."""
         suspects = await self._suspects(ref, refusal)
         return None if suspects is None else suspects.reason_against_own(ref.turn.trial)
 
-    async def lower_budget(self, ref: ContextRef, refusal: Reading) -> int:
+    async def lift_old_limits(self, ref: ContextRef) -> None:
+        """Let a question try the whole budget again, because a provider's limit may have risen."""
+        learned = ref.meta.config.learned if ref.exists and ref.meta.status == ACTIVE else ()
+        kept = tuple(each for each in learned if each.until_ms > self.now_ms())
+        if kept != learned and ref.state != "running":
+            await self.settings.set_learned(ref.replica, ref.id, kept)
+
+    async def _lower_budget(self, ref: ContextRef, refusal: Reading) -> int:
         """Lower the budget if a refusal was about the window's size. Returns the new one, or 0."""
         meta = ref.meta
         if refusal.sizes is None or meta.config.sources is None:
@@ -84,14 +105,7 @@ class Refusals:
         )
         return budget
 
-    async def lift_old_limits(self, ref: ContextRef) -> None:
-        """Let a question try the whole budget again, because a provider's limit may have risen."""
-        learned = ref.meta.config.learned if ref.exists and ref.meta.status == ACTIVE else ()
-        kept = tuple(each for each in learned if each.until_ms > self.now_ms())
-        if kept != learned and ref.state != "running":
-            await self.settings.set_learned(ref.replica, ref.id, kept)
-
-    async def confirm_trial(self, ref: ContextRef) -> tuple[int, ...]:
+    async def _confirm_trial(self, ref: ContextRef) -> tuple[int, ...]:
         """Hide the proven suspects, without which the model has just spoken. Returns their seqs."""
         if (trial := ref.turn.trial) is None or not trial.hides:
             return ()

@@ -2,7 +2,10 @@
 
 import json
 
-from context_node.service.answers.shared.intents import End, Refused, Writing
+from context_node.service.answers.content.messages import has_content
+from context_node.service.answers.shared.intents import Output
+from context_node.state.api.turns import Refusal
+from context_windows.preparation.new_messages import NewMessage
 from context_windows.refusals import Reading, Reason, TooLong, read_refusal
 
 ANSWER_SHARE, ANSWER_TOKENS_MAX = 0.25, 16_384
@@ -23,13 +26,25 @@ _SENTENCES: dict[Reason | None, str] = {
 _PASSING_STATUSES = 408, 409, 429
 
 
-def refusal_in(writing: Writing) -> Reading | None:
+def reading_of(refusal: Refusal) -> Reading:
+    return read_refusal(refusal.status, refusal.body)
+
+
+def refusal_in(output: Output) -> Reading | None:
     """Return the refusal that a write reports, as an error or by a finish reason."""
-    if isinstance(writing, End | Refused) and writing.refusal is not None:
-        return read_refusal(writing.refusal.status, writing.refusal.body)
-    bodies = [json.dumps({"finish_reason": each}) for each in writing.output.reasons]
+    if output.refusal is not None:
+        return reading_of(output.refusal)
+    bodies = [json.dumps({"finish_reason": each}) for each in output.reasons]
     readings = [read_refusal(200, each) for each in bodies]
     return next((each for each in readings if each.reason), None)
+
+
+def has_spoken(output: Output, draft: NewMessage | None) -> bool:
+    """Whether the model has said something that was not refused, in this write or before."""
+    if (refusal := refusal_in(output)) and refusal.reason:
+        return False
+    said = output.messages if draft is None else [*output.messages, draft]
+    return any(has_content(each.parts) for each in said)
 
 
 def lower_budget(stated: TooLong, used_tokens: int, fixed_tokens: int) -> int | None:

@@ -124,6 +124,11 @@ class ContextRef:
             return None
         return Stored.decode(self.context.recent_row(seq)[1])
 
+    def draft_with_content(self) -> bytes | None:
+        """Return the newest turn's draft as JSON, if a model could see any of it."""
+        draft = self.open_message(self.turn.draft_seq)
+        return draft.body if draft is not None and draft.has_content else None
+
     def left_open_for(self, token: str) -> list[Stored]:
         """Return the messages that the end of a turn has left open for this token's writer."""
         opened = [self.open_message(each.seq) for each in self.meta.opened]

@@ -11,9 +11,24 @@ import msgspec
 
 from context_node.service.tool_rules import Guard
 from context_node.state.api.answers import Ending
-from context_node.state.api.requests import Append, MessageName
+from context_node.state.api.requests import Append, MessageName, ReadWindow
 from context_node.state.api.turns import Begin, Decision, Passage, Recovery, Refusal, Write
 from context_windows.preparation.new_messages import NewMessage
+
+
+class Envelope(msgspec.Struct, frozen=True):
+    """What a request has, whatever its kind."""
+
+    token: str
+    append: Append
+    """Has its idempotency key, its settings and its payer."""
+    read: ReadWindow | None
+    """The window that it wants if it has the turn afterwards."""
+    timeout_s: float
+    """How long the read of that window may wait."""
+    steers: bool = True
+    """Whether that window may have questions that have come since the turn began."""
+
 
 # --- requests to begin a turn ---------------------------------------------------------------------
 
@@ -167,13 +182,30 @@ class Output(msgspec.Struct, frozen=True):
     """The calls that the writer is about to run, if it may."""
     running: Sequence[str] = ()
     """The calls that run without having asked."""
+    refusal: Refusal | None = None
+    """The provider's error, in place of a response."""
 
     @property
     def started(self) -> list[str]:
         return [*self.start, *self.running]
 
 
-class Store(msgspec.Struct, frozen=True):
+class Reply(msgspec.Struct, frozen=True):
+    """What the reply to a write must have. A repeat gets the same, although it does nothing."""
+
+    has_more: bool = False
+    """Whether the writer is in the middle of a response, and needs its draft back."""
+    lists_started: bool = False
+    lists_passages: bool = False
+
+
+class _Kind(msgspec.Struct, frozen=True):
+    @property
+    def reply(self) -> Reply:
+        return Reply()
+
+
+class Store(_Kind, frozen=True):
     """Stores messages. The turn ends if the last is a final answer."""
 
     output: Output
@@ -182,15 +214,19 @@ class Store(msgspec.Struct, frozen=True):
     starts_next: bool = False
     """Whether to hand out the calls that are next."""
 
+    @property
+    def reply(self) -> Reply:
+        return Reply(self.has_more, lists_started=self.starts_next)
 
-class Start(msgspec.Struct, frozen=True):
+
+class Start(_Kind, frozen=True):
     """Asks for the calls of `output`, which has no messages. Without calls, it is a heartbeat or a
     request for the window."""
 
     output: Output
 
 
-class Pause(msgspec.Struct, frozen=True):
+class Pause(_Kind, frozen=True):
     """Stores any messages, and lets the turn wait for a person."""
 
     output: Output
@@ -200,7 +236,7 @@ class Pause(msgspec.Struct, frozen=True):
     """The tools for which the writer's own rule has asked for that."""
 
 
-class End(msgspec.Struct, frozen=True):
+class End(_Kind, frozen=True):
     """Stores any messages, and ends the turn."""
 
     output: Output
@@ -208,22 +244,30 @@ class End(msgspec.Struct, frozen=True):
     error: str | None = None
     cause: str | None = None
     """With the ending `failed`: the reason for the user, and that for whoever runs the app."""
-    refusal: Refusal | None = None
 
 
-class GivePassages(msgspec.Struct, frozen=True):
+class GivePassages(_Kind, frozen=True):
+    """Puts an app's passages before the turn's question."""
+
     passages: Sequence[Passage]
     output: Output = Output()
 
+    @property
+    def reply(self) -> Reply:
+        return Reply(lists_passages=True)
 
-class Refused(msgspec.Struct, frozen=True):
+
+class Refused(_Kind, frozen=True):
     """Asks for another window, because the model's provider has refused the last one."""
 
     refusal: Refusal
-    output: Output = Output()
+
+    @property
+    def output(self) -> Output:
+        return Output(refusal=self.refusal)
 
 
-class HandOver(msgspec.Struct, frozen=True):
+class HandOver(_Kind, frozen=True):
     """Leaves the turn to another worker of the app."""
 
     output: Output = Output()
@@ -235,11 +279,13 @@ Writing = Store | Start | Pause | End | HandOver | GivePassages | Refused
 def read_write(request: Write) -> Writing:
     """Return what a write asks for. Its HTTP handler has refused any mix of kinds."""
     reasons = [each for each in (request.finish_reason, *request.other_reasons) if each]
-    output = Output(request.append.messages, reasons, request.start, request.running)
+    output = Output(
+        request.append.messages, reasons, request.start, request.running, request.refusal
+    )
     if request.hands_over:
         return HandOver()
     if request.ending is not None:
-        return End(output, request.ending, request.error, request.cause, request.refusal)
+        return End(output, request.ending, request.error, request.cause)
     if request.refusal is not None:
         return Refused(request.refusal)
     if request.passages is not None:

@@ -13,6 +13,7 @@ from context_node.service.answers.content.tool_parts import ToolPart
 from context_node.service.tool_rules import ToolRules, is_among
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.turns import ToolCall
+from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.turns import Turn
 from context_windows.formats.rules.request_rules import tool_name
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -25,6 +26,14 @@ def lacks_approval(call: ToolCall, turn: Turn) -> bool:
     """A call that had started before its tool got the need is past any decision."""
     has_started = call.id in (turn.started or ())
     return not (call.approved or has_started) and is_among(call.name, turn.guarded)
+
+
+def remembered_needs(old: Approvals, new: Approvals, *, has_members: bool) -> Approvals:
+    """Return the needs that a context keeps after a request that has the needs `new`."""
+    if not has_members:
+        return new
+    # One person's definitions lift no need for another.
+    return ToolRules(new).adding(old.always, old.conditional).approvals
 
 
 def new_needs(turn: Turn, rules: ToolRules) -> list[str]:

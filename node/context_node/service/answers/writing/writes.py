@@ -1,75 +1,150 @@
-"""Works out what a write of the running turn means, by its kind. This module is pure."""
+"""Works out what a write of the running turn means, by its kind. This module is pure.
 
+The functions raise `Unprocessable` if a write would start a call that lacks its approval.
+"""
+
+import dataclasses
 from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.service.answers.content import calls
+from context_node.service.answers.content import calls, tool_parts
 from context_node.service.answers.content.messages import stays_open
 from context_node.service.answers.content.responses import Verdict, judge, stored_ids
 from context_node.service.answers.entries.steps import Change
-from context_node.service.answers.shared.intents import End, Pause, Store
+from context_node.service.answers.shared.intents import End, Output, Pause, Store
 from context_node.service.answers.writing import handouts
+from context_node.state.api.answers import Ending
 from context_node.state.api.turns import ToolCall
+from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.turns import Turn
 from context_windows.preparation.new_messages import NewMessage
 
 
-def meaning_of(
-    writing: Store | Pause | End,
-    turn: Turn,
-    draft: NewMessage | None,
-    open_calls: Sequence[ToolCall],
-    joining: int = 0,
-    read_only: Collection[str] = (),
-) -> tuple[Sequence[NewMessage], Change]:
-    """Return the messages to store, and what else the write does. Raises `Unprocessable` if it
-    would start a call that lacks its approval.
+class Situation(NamedTuple):
+    """What the leader knows about the running turn when a write arrives."""
 
-    Args:
-        draft: The text so far, which stays if the write has no messages.
-        open_calls: The turn's, if it has guarded tools or starts the next.
-        joining: As in `Change`.
-        read_only: The tools whose calls may start together.
-    """
-    if type(writing) is Pause:
-        writing = _asking(writing, turn)
-    sent, start, running = writing.output.messages, writing.output.start, writing.output.running
-    given = writing.ending if type(writing) is End else None
-    undecided = writing.undecided if type(writing) is Pause else None
-    if sent:
-        verdict = _verdict(writing, turn)
-        start, running = stored_ids(start, sent, verdict), stored_ids(running, sent, verdict)
-        undecided = undecided and stored_ids(undecided, sent, verdict)
+    turn: Turn
+    open_calls: Sequence[ToolCall] = ()
+    """The turn's, if it has guarded tools or the write starts the next."""
+    draft: NewMessage | None = None
+    """The answer so far, if the write `needs_draft`."""
+    joining: int = 0
+    steers: bool = True
+    """Both as in `Change`."""
+
+
+class Meaning(NamedTuple):
+    """The messages to store, and what else the write does."""
+
+    messages: Sequence[NewMessage]
+    change: Change
+
+
+def of_store(store: Store, situation: Situation, read_only: Collection[str] = ()) -> Meaning:
+    """`read_only` are the tools whose calls may start together."""
+    turn, output = situation.turn, _with_results_in(situation.draft, store.output)
+    verdict = judge(output.messages, output.reasons, turn.calls, turn.asked)
+    if store.has_more:
+        verdict = _before_more(verdict, turn.calls)
+    output = _with_stored_ids(output, verdict)
+    is_final = not (store.has_more or stays_open(verdict.messages[-1]))
+    if store.starts_next and is_final and not (verdict.ending or output.start):
+        calls_after = _calls_after(situation.open_calls, verdict.messages)
+        output = replace(output, start=handouts.next_ids(calls_after, turn, read_only))
+    return Meaning(verdict.messages, _change(output, verdict, situation))
+
+
+def of_pause(pause: Pause, situation: Situation) -> Meaning:
+    """The turn may end instead, as after a response that was cut off."""
+    turn, draft = situation.turn, situation.draft
+    pause = _asking(replace(pause, output=_with_results_in(draft, pause.output)), turn)
+    output, undecided = pause.output, pause.undecided
+    if output.messages:
+        verdict = judge(output.messages, output.reasons, turn.calls, turn.asked)
+        undecided = stored_ids(undecided, output.messages, verdict)
+        output = _with_stored_ids(output, verdict)
     elif draft is not None:
         # Only a step can wait for a person. To pause in mid-answer gives the answer up.
-        verdict = Verdict([draft], given or "abandoned")
+        verdict = Verdict([draft], "abandoned")
     else:
-        verdict = Verdict([], given)
-    ending = verdict.ending
-    if type(writing) is Store and writing.starts_next and not (ending or start or writing.has_more):
-        calls_after = _calls_after(open_calls, verdict.messages)
-        is_final = not (verdict.messages and stays_open(verdict.messages[-1]))
-        start = handouts.next_ids(calls_after, turn, read_only) if is_final else ()
-    if turn.guarded and ending is None:
-        calls_after = _calls_after(open_calls, verdict.messages)
+        verdict = Verdict([])
+    change = _change(output, verdict, situation)
+    if verdict.ending is not None:
+        return Meaning(verdict.messages, change)
+
+    if turn.guarded and undecided:
+        # One decision must not let the turn go on with a call that lacks its own.
+        calls_after = _calls_after(situation.open_calls, verdict.messages)
+        others = handouts.undecided_ids(calls_after, (), turn)
+        undecided = [*dict.fromkeys([*undecided, *others])]
+    # A question that waits would stop the pause at once.
+    ending: Ending | None = "stopped" if turn.waiting else None
+    return Meaning(verdict.messages, dataclasses.replace(change, ending=ending, pause=undecided))
+
+
+def of_end(end: End, situation: Situation) -> Meaning:
+    """The writer's ending has priority, unless the response says that it was worse. Without
+    messages, the text so far stays."""
+    turn, draft = situation.turn, situation.draft
+    output = _with_results_in(draft, end.output)
+    if output.messages:
+        reasons = [*output.reasons, "length"] if end.ending == "length" else output.reasons
+        verdict = judge(output.messages, reasons, turn.calls, turn.asked)
+        if not (end.ending == "completed" and verdict.is_rejected):
+            verdict = dataclasses.replace(verdict, ending=end.ending)
+        output = _with_stored_ids(output, verdict)
+    else:
+        verdict = Verdict([] if draft is None else [draft], end.ending)
+    change = _change(output, verdict, situation)
+    return Meaning(verdict.messages, dataclasses.replace(change, error=end.error, cause=end.cause))
+
+
+def needs_draft(output: Output) -> bool:
+    """Whether the meaning of a write depends on the draft, which takes time to decode."""
+    parts = [part for message in output.messages for part in message.parts]
+    return not output.messages or bool(calls.result_ids(parts))
+
+
+def only_saves(turn: Turn, output: Output) -> bool:
+    """Whether this output only replaces the turn's draft. A trial's first words also hide its
+    proven suspects."""
+    if not turn.draft_seq or (turn.trial is not None and turn.trial.hides):
+        return False
+    return len(output.messages) == 1 and stays_open(output.messages[0])
+
+
+def _with_results_in(draft: NewMessage | None, output: Output) -> Output:
+    """If the messages are results for the tool parts of a UI message, make them a save of that
+    message. As messages of their own, they would replace it with all its steps."""
+    parts = [part for message in output.messages for part in message.parts]
+    if draft is None or not tool_parts.are_results_for(draft, parts):
+        return output
+    save = with_files_from(tool_parts.with_results(draft, parts), output.messages)
+    return replace(output, messages=[replace(save, open=True)])
+
+
+def _with_stored_ids(output: Output, verdict: Verdict) -> Output:
+    start = stored_ids(output.start, output.messages, verdict)
+    running = stored_ids(output.running, output.messages, verdict)
+    return replace(output, start=start, running=running)
+
+
+def _change(output: Output, verdict: Verdict, situation: Situation) -> Change:
+    turn = situation.turn
+    if turn.guarded and verdict.ending is None:
+        calls_after = _calls_after(situation.open_calls, verdict.messages)
         last_parts = verdict.messages[-1].parts if verdict.messages else ()
-        handouts.check_may_start(start, handouts.undecided_ids(calls_after, last_parts, turn))
-        if undecided:  # One decision must not let the turn go on with a call that lacks its own.
-            others = handouts.undecided_ids(calls_after, (), turn)
-            undecided = [*dict.fromkeys([*undecided, *others])]
-    if ending is None and undecided is not None and turn.waiting:
-        ending = "stopped"  # The question that would stop the pause has come already.
-    change = Change(
-        ending,
+        undecided = handouts.undecided_ids(calls_after, last_parts, turn)
+        handouts.check_may_start(output.start, undecided)
+    return Change(
+        verdict.ending,
         is_rejected=verdict.is_rejected,
-        error=writing.error if type(writing) is End else None,
-        cause=writing.cause if type(writing) is End else None,
-        pause=None if verdict.ending else undecided,
-        start=[*start, *running],
-        joining=joining,
+        start=output.started,
+        joining=situation.joining,
+        steers=situation.steers,
     )
-    return verdict.messages, change
 
 
 def _asking(pause: Pause, turn: Turn) -> Pause:
@@ -90,22 +165,6 @@ def _calls_after(earlier: Sequence[ToolCall], messages: Sequence[NewMessage]) ->
     parts = [part for message in messages for part in message.parts]
     by_id = {call.id: call for call in (*earlier, *calls.tool_calls(parts))}
     return [by_id[id] for id in calls.open_calls([call.id for call in earlier], parts)]
-
-
-def _verdict(writing: Store | Pause | End, turn: Turn) -> Verdict:
-    """Return what a write's messages mean. An ending that the writer gives has priority, unless the
-    response says that it was worse."""
-    reasons = [*writing.output.reasons]
-    if type(writing) is End and writing.ending == "length":
-        reasons.append("length")
-    verdict = judge(writing.output.messages, reasons, turn.calls, turn.asked)
-    match writing:
-        case Store(has_more=True):
-            return _before_more(verdict, turn.calls)
-        case End(ending=ending) if not (ending == "completed" and verdict.is_rejected):
-            return Verdict(verdict.messages, ending, verdict.is_rejected)
-        case _:
-            return verdict
 
 
 def _before_more(verdict: Verdict, open_calls: Sequence[str]) -> Verdict:

@@ -1,0 +1,135 @@
+"""Takes a request to begin a turn: checks its sender, applies its settings, and replies to it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec.structs import replace
+
+from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.service.answers.beginning import owners
+from context_node.service.answers.beginning.questions import Questions
+from context_node.service.answers.beginning.takeovers import Takeovers
+from context_node.service.answers.content import senders
+from context_node.service.answers.entries import passages
+from context_node.service.answers.entries.turn_log import TurnLog
+from context_node.service.answers.refusals.refusals import Refusals
+from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.intents import Envelope, read_begin
+from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.answers.withdrawals.kept_calls import KeptCalls
+from context_node.service.answers.writing import handouts
+from context_node.service.answers.writing.needs import Needs
+from context_node.service.answers.writing.replies import Replies, TurnStep
+from context_node.service.lookups import find_context, find_seq
+from context_node.service.tool_rules import Guard
+from context_node.state.api.requests import ReadWindow
+from context_node.state.api.turns import Begin, TurnResult
+from context_node.state.apply.checks import check_version
+from context_node.state.shard.approvals import Approvals
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Begins:
+    """Hold the context's lock."""
+
+    log: TurnLog
+    questions: Questions
+    takeovers: Takeovers
+    refusals: Refusals
+    needs: Needs
+    replies: Replies
+    shards: ShardDirectory
+    now_ms: Callable[[], int]
+
+    async def begin(
+        self, ref: ContextRef, request: Begin, read: ReadWindow | None, timeout_s: float
+    ) -> TurnStep:
+        """See `Turns.begin_turn`."""
+        append, owner = request.append, request.owner
+        if owner is not None:
+            append = await owners.checked_append(ref, request, owner)
+        if request.question is not None:  # A purged context's successor must keep its settings.
+            find_seq(*await find_context(self.shards, ref.id), request.question)
+        if (seq := _still_waiting(ref, request)) is not None:
+            return TurnStep(TurnResult("waiting", seq), ref.turn.view)
+
+        if append.if_version is None:
+            await self.refusals.lift_old_limits(ref)
+        append = await self.log.appends.with_settings(ref.replica, ref.id, append, read)
+        if request.is_takeover:
+            await self.log.write_locks.repeat(ref.id, partial(self.takeovers.renew_offer, ref.id))
+        if append.if_version is not None and not ref.is_run_by(request.token):
+            check_version((await find_context(self.shards, ref.id))[1], append.if_version)
+            # An append that is already under way can still come before the first write.
+            ref = ContextRef(ref.replica, ref.id, append.if_version)
+
+        incarnation, user = None, None
+        if owner is not None:
+            # A plain append may have created it first.
+            user = owners.require_sender(ref, request, owner)
+            incarnation = ref.meta.incarnation
+            append = replace(append, create=False)
+        asked = [senders.signed(each, user, request.name) for each in append.messages]
+        append = replace(append, messages=asked, if_version=None)
+
+        result = await self._begin(ref, replace(request, append=append), user)
+        if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
+            self.log.answers.note_asked(self.log.answers.of(ref.replica, ref.id), request.token)
+        if result.is_own and request.wants_query:
+            result = await self._with_query(ref, result)
+        envelope = Envelope(request.token, append, read, timeout_s)
+        step = await self.replies.with_next(ref, envelope, result)
+        return replace(step, incarnation=incarnation)
+
+    async def _begin(self, ref: ContextRef, request: Begin, user: str | None) -> TurnResult:
+        is_new, earlier = not ref.exists, ref.newest
+        intent = read_begin(request, self.now_ms(), _guard(ref, request), user)
+        attempt = partial(self.questions.begin, ref, intent)
+        result = await self.log.write_locks.repeat(ref.id, attempt)
+        if not result.is_own:
+            return result
+
+        async def follow_policy() -> None:
+            guarded, judged = _guard(ref, request)
+            if ref.is_run_by(request.token) and guarded != ref.turn.guarded:
+                await self.log.change(ref, replace(ref.turn, guarded=guarded, judged=judged))
+
+        if is_new:  # Its policy is known only now.
+            await self.log.write_locks.repeat(ref.id, follow_policy)
+        await KeptCalls(self.log, ref).add_to_branch(earlier)
+        await self.needs.pause_if_due(ref, request.token)
+        if not ref.is_run_by(request.token):
+            return replace(result, state=ref.turn.state_for(request.token), is_own=False)
+        return replace(result, guarded=ref.turn.guarded)
+
+    async def _with_query(self, ref: ContextRef, result: TurnResult) -> TurnResult:
+        """Add the text for which to find passages, unless the answer goes on with its earlier ones.
+        An answer without content has lost their sources."""
+        has_content = bool(result.messages or ref.turn.calls or ref.draft_with_content())
+        if has_content and passages.own_block(ref) is not None:
+            return result
+        return replace(result, query=await passages.query(StoredAnswers(self.log.histories, ref)))
+
+
+def _still_waiting(ref: ContextRef, request: Begin) -> int | None:
+    """Return the seq of a question that a poll finds waiting. Such a poll leaves the settings to
+    the running turn, which would otherwise have to write its own again at each step."""
+    if request.question is None or request.retry is not False or request.owner is not None:
+        return None
+    waiting = ref.turn.waiting if ref.state == "running" else ()
+    return next((each.seq for each in waiting if request.question in (each.seq, each.id)), None)
+
+
+def _guard(ref: ContextRef, request: Begin) -> Guard:
+    """Return the guard for a request's writer, and let the context remember what the request says
+    about approvals."""
+    judged = request.may_need_approval
+    named = () if isinstance(judged, bool) else judged
+    rules = ref.tool_rules().adding(request.needs_approval, named)
+    old, new = ref.meta.approvals if ref.exists else Approvals(), rules.approvals
+    if new != old:
+        new = handouts.remembered_needs(old, new, has_members=ref.has_members)
+    if new != old:
+        ref.approvals = new
+    return rules.guard(judged)
