@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from context_node.cluster.replication.shard_directory import ShardDirectory
-from context_node.service.answers.content import senders
+from context_node.service.answers.ending import stop_rules
+from context_node.service.answers.ending.stop_rules import Effect, Named, Stop
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
@@ -15,6 +16,7 @@ from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import ApiError, MessageNotFound
 from context_node.state.api.requests import MessageName
 from context_node.state.apply.checks import check_active
+from context_node.state.shard.turns import Turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,14 +33,11 @@ class Stops:
         if (turn := context.meta.turn) is None:
             return 0
         ref = ContextRef(replica, context_id)
-        history = StoredAnswers(self.log.histories, ref)
-        names_newest, waiting = await meant_by_stop(history, name, user)
-        could_go_on = turn.state == "abandoned" and (turn.token or turn.caller)
-        if could_go_on and (names_newest or turn.dropped):
+        effect = await _effect(StoredAnswers(self.log.histories, ref), turn, name, user)
+        if effect.forgets_writer:
             await self.log.write_locks.repeat(ref.id, partial(self.log.forget_writer, ref))
-        stops_running = names_newest and turn.state in ("running", "paused")
-        await self.end(ref, "stopped", running=stops_running, waiting=waiting)
-        return stops_running + len(waiting)
+        await self.end(ref, "stopped", running=effect.ends_newest, waiting=effect.dropped)
+        return effect.count
 
     async def stop_before_deletion(self, context_id: str) -> None:
         """End a turn that is in an open message. The deletion seals that message, so it could get
@@ -64,37 +63,26 @@ class Stops:
         await self.log.write_locks.repeat(ref.id, attempt)
 
 
-async def meant_by_stop(
-    history: StoredAnswers, name: MessageName | None, user: str | None
-) -> tuple[bool, list[int]]:
-    """Return whether a stop means the newest turn, and one question of each waiting turn that it
-    means. Without a `name` it means all, as far as its `user` may stop them."""
-    turn = history.ref.turn
+async def _effect(
+    history: StoredAnswers, turn: Turn, name: MessageName | None, user: str | None
+) -> Effect:
+    """Read the messages that a stop may mean, and return what it does."""
     waiting = [await history.message(batch[0].seq) for batch in turn.batches]
-    is_newest = True
-    if name is not None:
-        is_newest, seqs = _named(history, name)
-        named = [await history.message(each.seq) for each in turn.waiting if each.seq in seqs][:1]
-        waiting = [at for at in waiting if named and not senders.is_foreign(at, named[0])]
-        if named and turn.state == "running" and not 0 < turn.draft_seq < named[0].seq:
-            # The model reads a question that came during a tool at its next step.
-            is_newest |= not senders.is_foreign(named[0], await history.message(turn.last.seq))
-    if user is not None:
-        waiting = [each for each in waiting if senders.is_sender(user, each)]
-        is_own = senders.is_sender(user, await history.message(turn.last.seq))
-        is_newest &= is_own or not (user or waiting)
-    return is_newest, [each.seq for each in waiting]
+    named = None if name is None else await _named(history, turn, name)
+    stop = Stop(user, named, waiting)
+    needs_question = stop_rules.needs_question(turn, stop)
+    question = await history.message(turn.last.seq) if needs_question else None
+    return stop_rules.decide(turn, stop, question)
 
 
-def _named(history: StoredAnswers, name: MessageName) -> tuple[bool, list[int]]:
-    """Return whether a message belongs to the newest turn, and its seq with those of its copies."""
-    ref, turn = history.ref, history.ref.turn
+async def _named(history: StoredAnswers, turn: Turn, name: MessageName) -> Named:
+    """An id also names the copies of its message."""
+    ref = history.ref
     try:
         seq = find_seq(ref.replica, ref.context, name)
     except MessageNotFound:
-        return False, []
+        return Named()
     seqs = find_copies(ref.replica, ref.context, name) if isinstance(name, str) else [seq]
-    branch = ref.meta.tree.branch(turn.last_seq)
-    # The questions of later turns may stand before this turn's messages.
-    later = {each.seq for each in turn.waiting}
-    return any(turn.first.seq <= at and at in branch and at not in later for at in seqs), seqs
+    is_in_turn = stop_rules.is_in_turn(ref.turn, ref.meta.tree.branch(ref.turn.last_seq), seqs)
+    waiting = [each.seq for each in turn.waiting if each.seq in seqs]
+    return Named(is_in_turn, await history.message(waiting[0]) if waiting else None)

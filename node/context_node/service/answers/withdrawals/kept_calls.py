@@ -9,13 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from msgspec.structs import replace
-
-from context_node.service.answers.content import calls
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.answers.withdrawals import call_copies
+from context_node.service.answers.withdrawals.call_copies import note_id, tool_parts_of
 from context_node.service.lookups import find_copies, next_copy_id
 from context_node.state.api.errors import ArchiveUnavailable, MessageNotFound
 from context_node.state.api.marks import KEPT
@@ -23,11 +22,6 @@ from context_node.state.api.requests import Append
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.hiding import Hiding, spans
 from context_node.state.shard.turns import Turn
-from context_windows.messages.audience import AUDIENCE
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, part_kind
-from context_windows.preparation.new_messages import NewMessage, Part
-
-NOTE = "The app has withdrawn an earlier answer, so it is left out of this chat."
 
 HIDDEN_MAX = 256
 """How many of the newest hidden messages are searched for calls that a new branch lacks."""
@@ -41,12 +35,8 @@ class KeptCalls:
     ref: ContextRef
 
     async def add(self, answer: Sequence[Stored], *, has_question: bool) -> None:
-        """Append the calls of an answer that was just withdrawn. If its question stays, the note
-        comes even without calls, so that the question does not look open."""
-        if not answer:
-            return
-        is_shown = answer[-1].seq in self.ref.meta.branch
-        if any(map(_tool_parts, answer)) or (has_question and is_shown):
+        """Append the calls of an answer that was just withdrawn, and the note."""
+        if call_copies.needs_note(answer, self.ref.meta.branch, has_question=has_question):
             await self._repeat(answer)
 
     async def add_to_branch(self, earlier: Turn | None) -> None:
@@ -60,7 +50,7 @@ class KeptCalls:
         # An answer that only the archive has is too old to hold a question up.
         with suppress(ArchiveUnavailable):
             for message in await self._history.within(newest):
-                if message.seq in seen or message.withdrawal is None or not _tool_parts(message):
+                if message.seq in seen or message.withdrawal is None or not tool_parts_of(message):
                     continue
                 with suppress(MessageNotFound):
                     answer = await self._history.whole_answer(message.seq)
@@ -80,7 +70,7 @@ class KeptCalls:
             yield
         finally:  # A write can be refused after its results were stored.
             answer = await self._history.whole_answer(before[0].seq)
-            if [*map(_tool_parts, answer)] != [*map(_tool_parts, before)]:
+            if [*map(tool_parts_of, answer)] != [*map(tool_parts_of, before)]:
                 await self._repeat(answer, outdated)
                 await self.log.writes.hide_all(self.ref.id, outdated)
 
@@ -93,13 +83,9 @@ class KeptCalls:
         return self.ref.meta.history.hiding or Hiding()
 
     def _has_branched(self, earlier: Turn | None) -> bool:
-        """Whether the active branch does more than continue that of the turn `earlier`. This spares
-        most turns a read of the history."""
         meta, turn = self.ref.meta, self.ref.turn
-        if earlier is None and meta.history.copied_seq:  # A fork may end before the copies.
-            return True
-        since = max(1, min(turn.first.seq, earlier.first.seq if earlier else 1) - 1)
-        return meta.branch.between(since, meta.last_seq) != [(since, meta.last_seq)]
+        is_fork = bool(meta.history.copied_seq)
+        return call_copies.has_branched(turn, earlier, meta.branch, meta.last_seq, is_fork=is_fork)
 
     async def _awaiting_results(self, token: str) -> list[Stored]:
         """Return the withdrawn answer that has a place open for a result of this writer, if any."""
@@ -113,7 +99,7 @@ class KeptCalls:
 
     async def _copies(self, answer: Sequence[Stored]) -> list[int]:
         """Return the seqs of an answer's copies and notes, on all branches."""
-        names = [_note_id(answer), *[each.name for each in answer]]
+        names = [note_id(answer), *[each.name for each in answer]]
         seqs = [seq for name in names for seq in self._named(name)]
         return [seq for seq in seqs if KEPT in (await self._history.message(seq)).metadata]
 
@@ -129,8 +115,8 @@ class KeptCalls:
 
     async def _append(self, answer: Sequence[Stored], outdated: Sequence[int]) -> None:
         """Append the copies to a branch with the answer's question, unless it has them."""
-        ref, id = self.ref, _note_id(answer)
-        if answer[-1].seq <= self._hiding.cleared_seq:
+        ref, id = self.ref, note_id(answer)
+        if call_copies.is_cleared(answer, self._hiding):
             return
         is_here = await self._has_question_of(answer)
         async with self.log.on_branch_of(ref, 0 if is_here else answer[-1].seq):
@@ -138,34 +124,13 @@ class KeptCalls:
             valid = [seq for seq in notes if not (ref.is_hidden(seq) or seq in outdated)]
             if any(seq in ref.meta.branch for seq in valid):
                 return
-            id = next_copy_id(ref.replica, ref.context, id) if notes else id
-            note = NewMessage("system", [{"type": "text", "text": NOTE}], {KEPT: True}, id=id)
-            append = Append([*_without_words(ref, answer), note])
-            if ref.state in ("running", "paused") and ref.turn.last.seq in ref.meta.branch:
-                await self.log.add_asides(ref, append)
-            elif ref.newest and ref.turn.waiting and ref.turn.waiting[0].seq in ref.meta.branch:
-                await self.log.add_before_waiting(ref, append)
-            else:
-                await self.log.appends.append(ref.id, append)
-
-
-def _note_id(answer: Sequence[Stored]) -> str:
-    return f"withdrawn-{answer[0].seq}"
-
-
-def _tool_parts(message: Stored) -> list[Part]:
-    return [part for part in message.parts if part_kind(part) in (CALL, RESULT, CALL_AND_RESULT)]
-
-
-def _without_words(ref: ContextRef, answer: Sequence[Stored]) -> list[NewMessage]:
-    """Return an answer's calls and results for the model. An erasure finds a copy by its id."""
-    metadata, copies = {AUDIENCE: "model", KEPT: True}, []
-    for message in answer:
-        if parts := _tool_parts(message):
-            id = next_copy_id(ref.replica, ref.context, message.name)
-            copy = NewMessage(message.role, parts, metadata, id=id, file_key=message.file_key)
-            copies.append(copy)
-    # A call whose result is erased must not look as if it had still to run.
-    unanswered = calls.open_calls((), [part for each in copies for part in each.parts])
-    results = [calls.result_for(id, "unknown") for id in unanswered]
-    return [*copies, *[replace(each, metadata=metadata, open=False) for each in results]]
+            copy_id = partial(next_copy_id, ref.replica, ref.context)
+            note = call_copies.note(copy_id(id) if notes else id)
+            append = Append([*call_copies.without_words(answer, copy_id), note])
+            match call_copies.place_in(ref.meta.branch, ref.newest):
+                case "before_turn":
+                    await self.log.add_asides(ref, append)
+                case "before_waiting":
+                    await self.log.add_before_waiting(ref, append)
+                case "end":
+                    await self.log.appends.append(ref.id, append)

@@ -10,21 +10,20 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from context_node.service.answers.content import senders
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.answers.withdrawals import withdrawal_rules
 from context_node.service.answers.withdrawals.kept_calls import KeptCalls
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.routing import On, Operations, write
 from context_node.state.api.errors import Unprocessable
-from context_node.state.api.marks import KEPT
 from context_node.state.api.requests import MessageName, PatchMetadata
 from context_node.state.api.turns import Withdrawing
 from context_node.state.apply.checks import check_active
 from context_node.state.shard.turns import WAITING_MAX
-from context_windows.messages.audience import WITHDRAWN, is_for_page
+from context_windows.messages.audience import WITHDRAWN
 
 
 @dataclass(kw_only=True, eq=False)
@@ -40,8 +39,8 @@ class WithdrawnAnswers(Operations):
             check_active(context)
             ref, seq = ContextRef(replica, context_id), find_seq(replica, context, name)
             question = await StoredAnswers(self.log.histories, ref).question(seq)
-            with_question = question.seq == seq if how.with_question is None else how.with_question
-            seqs = await self._withdraw(ref, seq, how.reason, [question] * with_question)
+            rejected = [question] if withdrawal_rules.takes_question(how, seq, question) else []
+            seqs = await self._withdraw(ref, seq, how.reason, rejected)
             if not seqs:
                 raise Unprocessable(f"The question {name} has no answer.", field="message")
             return seqs
@@ -89,11 +88,8 @@ class WithdrawnAnswers(Operations):
         if how.with_unanswered:
             earlier = await history.within(branch.before(first_seq, WAITING_MAX))
             later = await history.within(branch.between(first_seq, seq))
-            others = [each for each in later if each.marks.turn != name]
-            unanswered = _after_last_answer([*earlier, *others])
-            asked = [*[each for each in unanswered if each.seq < first_seq], *asked]
-        own = [each for each in asked if _is_asked(each) and not senders.is_foreign(each, last)]
-        return [*own, last]
+            asked = [*withdrawal_rules.unanswered([*earlier, *later], first_seq, name), *asked]
+        return withdrawal_rules.rejected_with(last, asked)
 
     async def _mark(self, ref: ContextRef, seq: int, reason: str) -> list[Stored]:
         """Take an answer off all pages, and return its messages."""
@@ -103,7 +99,7 @@ class WithdrawnAnswers(Operations):
         return answer
 
     async def _patch(self, ref: ContextRef, message: Stored, reason: str) -> None:
-        if not message.is_erased and message.withdrawal != reason:
+        if withdrawal_rules.needs_mark(message, reason):
             patch = PatchMetadata({WITHDRAWN: reason})
             await self.log.writes.patch_message_metadata(ref.id, message.seq, patch)
 
@@ -115,12 +111,17 @@ class WithdrawnAnswers(Operations):
             await self.log.drop_question(ref, seq)
             return
         answer = await StoredAnswers(self.log.histories, ref).whole_answer(seq)
-        if any(each.seq == turn.last_seq for each in answer):
-            if turn.state in ("running", "paused"):
+        match withdrawal_rules.action_for(turn, answer):
+            case "interrupt":
                 await self.log.interrupt(ref, "stopped")
-            elif turn.state == "abandoned":
+                await self.log.close_draft(ref)
+            case "forget_writer":
                 await self.log.forget_writer(ref)
-            await self.log.close_draft(ref)
+                await self.log.close_draft(ref)
+            case "close_draft":
+                await self.log.close_draft(ref)
+            case "nothing":
+                pass
 
 
 def _newest_seq(ref: ContextRef, token: str) -> int:
@@ -130,18 +131,3 @@ def _newest_seq(ref: ContextRef, token: str) -> int:
     if turn.token == token:
         return turn.last_seq
     return max([each.seq for each in ref.left_open_for(token)], default=0)
-
-
-def _after_last_answer(messages: Sequence[Stored]) -> Sequence[Stored]:
-    def is_said(message: Stored) -> bool:
-        is_read = not (message.is_hidden or KEPT in message.metadata)
-        return message.role == "assistant" and message.has_content and is_read
-
-    ends = [index + 1 for index, each in enumerate(messages) if is_said(each)]
-    return messages[max(ends, default=0) :]
-
-
-def _is_asked(message: Stored) -> bool:
-    """Whether it is a person's question that the model reads, and no addition of the app."""
-    is_read = not (message.is_hidden or message.is_erased)
-    return message.is_question and is_read and is_for_page(message.fields)
