@@ -12,7 +12,7 @@ import pytest
 from context_node.base.security.api_keys import KeyRing, create_key
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.search import other_contexts
-from context_node.service.windows import withdrawals
+from context_node.service.windows import quote_cleanups
 from context_node.state.api.errors import Unavailable
 from context_node.state.search import secrets
 from support.api.user_chats import Chats, served
@@ -304,7 +304,7 @@ async def test_h8_an_erasure_between_the_search_and_the_append_wins(
         assert await chats.window("new") == QUESTION
 
 
-async def test_h8_a_withdrawal_survives_a_missing_shard_and_a_restart(
+async def test_h8_a_quote_cleanup_survives_a_missing_shard_and_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(*_: Any) -> None:
@@ -313,29 +313,32 @@ async def test_h8_a_withdrawal_survives_a_missing_shard_and_a_restart(
     async with served(tmp_path) as chats:
         await chats.open("old", SECRET)
         await chats.open("new", QUESTION, recall=RECALL)
-        monkeypatch.setattr(chats.node.service.withdrawals, "withdraw_in_shard", refuse)
+        monkeypatch.setattr(chats.node.service.quote_cleanups, "withdraw_in_shard", refuse)
         for _ in "the purge", "its retry":
             response = await chats.api.call("DELETE", "/v1/contexts/old?purge=true")
             assert response.error == "outcome_unknown"
         await chats.node.flush_all()
         assert SECRET in await chats.window("new")
 
-    monkeypatch.setattr(withdrawals, "FINISH_S", 0.01)
-    withdraw, running, most = withdrawals.Withdrawals.withdraw_in_shard, set[int](), set[int]()
+    monkeypatch.setattr(quote_cleanups, "FINISH_S", 0.01)
+    clean_up = quote_cleanups.QuoteCleanups.withdraw_in_shard
+    running, most = set[int](), set[int]()
 
     async def counted(group: Any, shard: int, due: Any) -> None:
         running.add(shard)
         most.add(len(running))
-        await withdraw(group, shard, due)
+        await clean_up(group, shard, due)
         running.remove(shard)
 
-    monkeypatch.setattr(withdrawals.Withdrawals, "withdraw_in_shard", counted)
+    monkeypatch.setattr(quote_cleanups.QuoteCleanups, "withdraw_in_shard", counted)
     async with served(tmp_path) as chats:
         await until(
-            lambda: asyncio.sleep(0, not any(at.machine.withdrawals for at in chats.node.replicas))
+            lambda: asyncio.sleep(
+                0, not any(at.machine.quote_cleanups for at in chats.node.replicas)
+            )
         )
         assert await chats.window("new") == QUESTION
-    assert max(most) <= withdrawals.SHARDS_AT_ONCE < 3
+    assert max(most) <= quote_cleanups.SHARDS_AT_ONCE < 3
 
 
 async def test_a_late_shard_is_left_out_until_it_answers_a_probe(

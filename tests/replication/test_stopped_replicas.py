@@ -245,7 +245,7 @@ def test_a_defect_in_a_call_stops_only_its_replica(tmp_path: Path, call: str) ->
         plant(replica, call)
 
         async def forget() -> None:
-            parts.snapshot_transfers._withdraw(0)
+            parts.snapshot_transfers._stop_offering(0)
 
         works: dict[str, Callable[[], Awaitable[object]]] = {
             "transfer_leader": lambda: parts.leader_transfers.transfer_leader(0, host_node(other)),

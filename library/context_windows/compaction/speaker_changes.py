@@ -19,15 +19,15 @@ def note_speaker(window: Window, item: MessageItem, revision: int) -> None:
     _set_speakers(window, {sender.digest, *_present_speakers(window)})
 
 
-def review_speakers(window: Window, revision: int, *, has_withdrawn: bool) -> bool:
+def review_speakers(window: Window, revision: int, *, has_removed: bool) -> bool:
     """Find the speakers of a window that was built from an earlier one, whose state it has.
     Returns whether it has got or lost its labels.
 
-    Set `has_withdrawn` if messages were hidden or erased. Their senders then no longer count,
+    Set `has_removed` if messages were hidden or erased. Their senders then no longer count,
     unless a note or summary may tell of them.
     """
     had_labels = window.has_labels
-    stays = had_labels and (not has_withdrawn or any(map(_tells_of_others, window.items)))
+    stays = had_labels and (not has_removed or any(map(_tells_of_others, window.items)))
     if not (stays or _has_old_rules(revision)):
         _set_speakers(window, _present_speakers(window))
     return window.has_labels != had_labels

@@ -253,7 +253,7 @@ class FairQueue:
         elif not self._may_continue(flow):
             return False
         if is_called:
-            self.withdraw(ticket)
+            self.dequeue(ticket)
             if flow.tickets == 1 and flow.spent_s <= self._floor_s and self._backlogged:
                 self._light = ticket
         self._run(ticket, now_s)
@@ -297,7 +297,7 @@ class FairQueue:
         self.is_busy = self._is_contended = True
         return True
 
-    def withdraw(self, ticket: Ticket) -> None:
+    def dequeue(self, ticket: Ticket) -> None:
         """Remove a request from its client's queue. Does nothing if the request is not queued."""
         flow = ticket.flow
         flow.paused.pop(ticket, None)
@@ -312,7 +312,7 @@ class FairQueue:
 
     def leave(self, ticket: Ticket) -> None:
         """Release the memory reserved for a request that has ended or was refused. If the request
-        is still queued, call `withdraw` first."""
+        is still queued, call `dequeue` first."""
         if ticket is self._light:
             self._light = None
         ticket.flow.tickets -= 1
@@ -375,7 +375,7 @@ class FairQueue:
         late = chain.from_iterable(self._late(flow, now_s) for flow in reversed(flows))
         refused = list(islice(late, REJECTIONS_PER_TURN_MAX))
         for ticket in refused:
-            self.withdraw(ticket)
+            self.dequeue(ticket)
         is_resting = self._rest_turns > 0
         if is_resting:
             self._rest_turns -= 1

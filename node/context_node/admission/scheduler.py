@@ -151,7 +151,7 @@ class Admission:
                 if is_called and self.queue.try_run(ticket, self.clock(), is_called=True):
                     return
         except asyncio.CancelledError:
-            self.queue.withdraw(ticket)
+            self.queue.dequeue(ticket)
             raise
         finally:
             self._waiters.pop(ticket, None)

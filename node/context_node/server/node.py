@@ -420,7 +420,7 @@ class Node:
         if self.file_mover is not None:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
-        self.tasks.spawn(self.service.withdrawals.keep_finishing(), "withdrawals")
+        self.tasks.spawn(self.service.quote_cleanups.keep_finishing(), "quote cleanups")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         self.tasks.spawn(self.service.drafts.keep_watching(self.tasks.spawn), "turns")
         if self.cluster is None:
@@ -524,7 +524,7 @@ class Node:
         if event.kind == "discarded":
             self._note_purge()
             return
-        if event.kind in ("purged", "message_erased", "erased") or event.is_withdrawal:
+        if event.kind in ("purged", "message_erased", "erased") or event.is_quote_cleanup:
             # Every replica vacuums its files. After an erasure in the archive, the bytes to remove
             # are those of the context's id.
             self._note_purge()

@@ -58,9 +58,9 @@ from context_node.service.transfer.backups import Backups
 from context_node.service.transfer.forks import Forks
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
+from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.service.windows.window_cache import WindowCache
 from context_node.service.windows.window_reads import WindowReads
-from context_node.service.windows.withdrawals import Withdrawals
 from context_node.service.write_locks import WriteLocks
 from context_node.state.shard.commands import Defaults, Rules
 from context_node.storage.disk import Worker
@@ -135,8 +135,8 @@ class Service:
         )
         self.feature_level = feature_level
         self.tenants = Tenants()
-        # Withdrawals and erasures call each other, so the lambda looks up `self.erasures` late.
-        self.withdrawals: Withdrawals = Withdrawals(
+        # Cleanups and erasures call each other, so the lambda looks up `self.erasures` late.
+        self.quote_cleanups: QuoteCleanups = QuoteCleanups(
             **common,
             tenants=self.tenants,
             erase_derived=lambda context_id, erased: self.erasures.erase_derived(
@@ -145,7 +145,7 @@ class Service:
         )
         settings = ContextSettings(
             write_locks=common["write_locks"],
-            withdrawals=self.withdrawals,
+            quote_cleanups=self.quote_cleanups,
             loader=loader,
             preparer=preparer,
             defaults=defaults,
@@ -154,7 +154,7 @@ class Service:
         )
         self.writes: Writes = Writes(
             **common,
-            withdrawals=self.withdrawals,
+            quote_cleanups=self.quote_cleanups,
             loader=loader,
             preparer=preparer,
             settings=settings,
@@ -177,7 +177,7 @@ class Service:
             histories=histories,
             preparer=preparer,
             cache=cache,
-            withdrawals=self.withdrawals,
+            quote_cleanups=self.quote_cleanups,
         )
         self.answers = LiveAnswers()
         self.reads = Reads(**common, histories=histories, discover_drafts=self.answers.discover)
@@ -208,7 +208,7 @@ class Service:
         )
         self.erasures = MessageErasures(
             **common,
-            withdrawals=self.withdrawals,
+            quote_cleanups=self.quote_cleanups,
             files=self.files,
             lists=self.lists,
             loader=loader,
@@ -273,7 +273,7 @@ class Service:
         self.live_text = LiveText(**common, answers=self.answers)
         self.withholdings = Withholdings(
             **common,
-            withdrawals=self.withdrawals,
+            quote_cleanups=self.quote_cleanups,
             files=self.files,
             histories=histories,
             tenants=self.tenants,

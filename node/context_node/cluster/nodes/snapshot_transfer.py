@@ -119,12 +119,12 @@ class SnapshotTransfers:
         kept = self._snapshots.pop(shard, [])
         # Raft announces only the newest snapshot.
         if kept and snapshot is kept[-1][0]:
-            self._withdraw(shard)
+            self._stop_offering(shard)
         if others := [each for each in kept if each[0] is not snapshot]:
             self._snapshots[shard] = others
         snapshot.discard()
 
-    def _withdraw(self, shard: int) -> None:
+    def _stop_offering(self, shard: int) -> None:
         """Stop offering a shard's snapshot to its followers, because the file is about to be
         deleted."""
         replica = self._store.shards.held(shard)

@@ -53,7 +53,7 @@ class Compactions(Operations):
             self.write_locks.check_not_kept(context_id)
             return cast(Rewritten, accepted(await replica.propose(command)))
 
-        async with self.writes.withdrawing(context_id):  # It may hide messages.
+        async with self.writes.cleaning_quotes(context_id):  # It may hide messages.
             return await self.write_locks.repeat(context_id, attempt)
 
     async def _rewrite_command(

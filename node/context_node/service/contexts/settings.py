@@ -27,7 +27,7 @@ from context_node.service.preparation import (
 )
 from context_node.service.tool_rules import approvals_of
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.service.write_locks import WriteLocks
 from context_node.state.api.errors import (
     ArchiveUnavailable,
@@ -89,7 +89,7 @@ class ContextSettings:
     context's shard. Failures are raised as `ApiError`."""
 
     write_locks: WriteLocks
-    withdrawals: Withdrawals
+    quote_cleanups: QuoteCleanups
     loader: WindowLoader
     preparer: MessagePreparer
     defaults: Defaults
@@ -166,7 +166,7 @@ class ContextSettings:
             return cast(Put, accepted(await replica.propose(command))).created
 
         async with (
-            self.withdrawals.awaited(replica, [context_id]),
+            self.quote_cleanups.awaited(replica, [context_id]),
             self.write_locks.hold(context_id),
         ):
             return await self.write_locks.repeat(context_id, attempt)
@@ -195,7 +195,7 @@ class ContextSettings:
         async def attempt() -> tuple[Machine, Machine]:
             command = self.command(context_id, request)
             await replica.read_barrier()
-            await self.withdrawals.confine(replica, context_id)
+            await self.quote_cleanups.confine(replica, context_id)
             await replica.load_window(context_id)
             context = require_context(replica, context_id)
             before, after = isolated(replica.machine, context), isolated(replica.machine, context)
@@ -285,7 +285,7 @@ class ContextSettings:
             result = cast(Put, accepted(await replica.propose(command)))
             return result.version if if_version == version else if_version
 
-        async with self.withdrawals.awaited(replica, [context_id]):
+        async with self.quote_cleanups.awaited(replica, [context_id]):
             return await self.write_locks.repeat(context_id, attempt)
 
     @property

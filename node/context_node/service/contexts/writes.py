@@ -35,7 +35,7 @@ from context_node.service.preparation import (
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.state.api.errors import (
     ContextNotFound,
     Unprocessable,
@@ -94,7 +94,7 @@ class Writes(Operations):
     a message. Failures are raised as `ApiError`. After `OutcomeUnknown`, the write may still take
     effect."""
 
-    withdrawals: Withdrawals
+    quote_cleanups: QuoteCleanups
     loader: WindowLoader
     preparer: MessagePreparer
     settings: ContextSettings
@@ -121,13 +121,13 @@ class Writes(Operations):
         await self.settings.put(replica, context_id, request, if_revision)
         return StoredContext(False, find_view(replica, context_id, has_preamble=True))
 
-    def withdrawing(self, context_id: str) -> AbstractAsyncContextManager[None]:
+    def cleaning_quotes(self, context_id: str) -> AbstractAsyncContextManager[None]:
         """Return a context manager for a write that may delete or hide messages.
 
         Recall may have copied those messages into the windows of the user's other chats. Leaving
         the block waits until the copies are removed.
         """
-        return self.withdrawals.awaited(self.shards.replica_for(context_id), [context_id])
+        return self.quote_cleanups.awaited(self.shards.replica_for(context_id), [context_id])
 
     def new_id(self, prefix: str, owner: str, key: str | None) -> str:
         """Generate an id for a new context, starting with `prefix`.
@@ -149,7 +149,7 @@ class Writes(Operations):
         command = PatchMetadataCommand(
             context_id, self.now_ms(), self.rules, patch, key_use(request.key, b"patch" + patch)
         )
-        async with self.withdrawing(context_id):
+        async with self.cleaning_quotes(context_id):
             accepted(await replica.propose(command))
         return find_view(replica, context_id)
 
@@ -209,7 +209,7 @@ class Writes(Operations):
     async def delete_context(self, context_id: str) -> None:
         """Soft-delete (tombstone) a context. Idempotent."""
         replica = self.shards.replica_for(context_id)
-        async with self.withdrawing(context_id), self.write_locks.borrow(context_id):
+        async with self.cleaning_quotes(context_id), self.write_locks.borrow(context_id):
             await self.stop_turn(context_id)
             accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
 
@@ -218,7 +218,7 @@ class Writes(Operations):
         """Erase a context permanently. Reads no longer find it once this returns, and its data is
         removed from the disks soon after."""
         replica = self.shards.replica_for(context_id)
-        async with self.withdrawing(context_id):
+        async with self.cleaning_quotes(context_id):
             accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
 
     def purge_command(
@@ -312,7 +312,7 @@ class Writes(Operations):
                 old.check_room()
             return new
 
-        async with self.withdrawing(context_id):
+        async with self.cleaning_quotes(context_id):
             return await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
 
     async def hide_all(self, context_id: str, seqs: Collection[int]) -> None:
@@ -324,7 +324,7 @@ class Writes(Operations):
                 old.check_room()
             return new
 
-        async with self.withdrawing(context_id):
+        async with self.cleaning_quotes(context_id):
             await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
 
     @write(On.SHARD_LEADER)
@@ -346,7 +346,7 @@ class Writes(Operations):
             return old.with_cleared(seq, meta.version + 1, meta.last_seq)
 
         use = key_use(key, encode_json(["clear", through]))
-        async with self.withdrawing(context_id):
+        async with self.cleaning_quotes(context_id):
             attempt = partial(self._hide, context_id, change, use)
             return await self.write_locks.repeat(context_id, attempt)
 

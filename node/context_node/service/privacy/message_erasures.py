@@ -26,7 +26,7 @@ from context_node.service.privacy.attempts import goes_on_from
 from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
-from context_node.service.windows.withdrawals import Erased, Withdrawals
+from context_node.service.windows.quote_cleanups import Erased, QuoteCleanups
 from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.marks import Marks
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
@@ -86,7 +86,7 @@ class MessageErasures(Operations):
 
     files: Files
     lists: Lists
-    withdrawals: Withdrawals
+    quote_cleanups: QuoteCleanups
     loader: WindowLoader
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Allows one erasure at a time on this node, because each holds a whole window in memory."""
@@ -104,7 +104,7 @@ class MessageErasures(Operations):
         incarnation = context.meta.incarnation
         # The message itself comes last, so that a retry still finds its copies.
         seqs = [*await self._copies(replica, context, seq), seq]
-        async with self.withdrawals.awaited(replica, [context_id]), self._turn:
+        async with self.quote_cleanups.awaited(replica, [context_id]), self._turn:
             for each in seqs:
                 attempt = partial(
                     self._erase_message, replica, context_id, incarnation, each, actor
@@ -148,7 +148,7 @@ class MessageErasures(Operations):
         with suppress(ApiError, TimeoutError):
             derived = await self._derived(context_id, first_seq)
             named = {at for _, sources in derived for at in sources}
-            tenant = self.withdrawals.tenants.of
+            tenant = self.quote_cleanups.tenants.of
             ids = {at.context_id for at in named if tenant(at.context_id) == tenant(context_id)}
             async with asyncio.timeout(FORKS_WAIT_S):
                 erased = dict(zip(ids, await gather_all(map(self.erased_in, ids)), strict=True))

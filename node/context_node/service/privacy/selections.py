@@ -303,7 +303,7 @@ class Selections(Operations):
         under the same id has another incarnation number, and is not erased.
         """
         replica = self.shards.replica(shard)
-        async with self.writes.withdrawals.awaited(replica, dict(contexts)), self._purging:
+        async with self.writes.quote_cleanups.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
             replica.machine.check_serves()
             commands = [

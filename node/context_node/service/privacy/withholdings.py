@@ -27,7 +27,7 @@ from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
-from context_node.service.windows.withdrawals import Withdrawals
+from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.state.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
@@ -54,7 +54,7 @@ class Withholdings(Operations):
     searching. All operations are idempotent, and also work while a backup is being restored.
     """
 
-    withdrawals: Withdrawals
+    quote_cleanups: QuoteCleanups
     files: Files
     histories: HistoryReader
     tenants: Tenants
@@ -116,7 +116,7 @@ class Withholdings(Operations):
         messages 1 to 12, and the answer to message 12.
         """
         replica = await stored_replica(self.shards, shard)  # Only a flush shows restored contexts.
-        async with self.withdrawals.awaited(replica, seqs):
+        async with self.quote_cleanups.awaited(replica, seqs):
             for context_id, seq in seqs.items():
                 await pause(replica)
                 context = replica.context(context_id)

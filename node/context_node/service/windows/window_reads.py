@@ -34,6 +34,7 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.tool_rules import may_run_now
 from context_node.service.windows.kept_prompts import read_prompt
 from context_node.service.windows.past_windows import PastWindows
+from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.service.windows.rendering import MayRun, RenderedWindow, Variant
 from context_node.service.windows.sent_requests import (
     NO_PROMPT,
@@ -51,7 +52,6 @@ from context_node.service.windows.window_cache import (
     WindowCache,
     items_bytes,
 )
-from context_node.service.windows.withdrawals import Withdrawals
 from context_node.state.api.errors import (
     ContextNotFound,
     Unprocessable,
@@ -184,7 +184,7 @@ class WindowReads(Operations):
     histories: HistoryReader
     preparer: MessagePreparer
     cache: WindowCache
-    withdrawals: Withdrawals
+    quote_cleanups: QuoteCleanups
 
     @read(On.SHARD_REPLICA)
     async def window(self, context_id: str, request: ReadWindow) -> WindowJson:
@@ -214,7 +214,7 @@ class WindowReads(Operations):
         try:
             context = require_context(replica, context_id)
             if context.meta.sharing.received_in:
-                context = await self.withdrawals.confine(replica, context_id)
+                context = await self.quote_cleanups.confine(replica, context_id)
             # Reserve memory before taking the lock. The other order could deadlock with a read that
             # holds the memory and waits for the lock.
             if size := _whole_window_bytes(entry, context, request):

@@ -29,9 +29,9 @@ from context_node.state.apply.files import add_files, check_files, drop_files
 from context_node.state.apply.late_answers import aside_position, later_question, open_question
 from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.apply.pins import with_unit
+from context_node.state.apply.quote_cleanups import check_may_quote
 from context_node.state.apply.recalls import compact_with_recall, question_position
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
-from context_node.state.apply.withdrawals import check_not_withdrawn
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
@@ -167,7 +167,7 @@ def append(state: ShardState, index: int, command: AppendMessages, found: Found)
         return _carry_out_append(state, _create_context(state, index, command), command, [])
     known = None
     if command.recall is not None and command.recall.shared is not None:
-        check_not_withdrawn(state, context, command.recall.shared)
+        check_may_quote(state, context, command.recall.shared)
     if command.key is not None:
         known = state.known_key(context, command.key, command.rules, found)
     if command.turn is not None and command.turn.replaces_seq:

@@ -548,7 +548,7 @@ def _rewrite_window(
     meta.version += 1
     meta.history.erased_version = meta.version
     context.mark_replaced(meta.version, 0, meta.last_seq)
-    changed_seq = 0 if review_speakers(window, plan.revision, has_withdrawn=True) else None
+    changed_seq = 0 if review_speakers(window, plan.revision, has_removed=True) else None
     outcome = compact(window, plan)
     bring_back(state, context, archived)
     state.note_rewrite(context, outcome, "erasure", changed_seq=changed_seq, is_trimmed=is_trimmed)

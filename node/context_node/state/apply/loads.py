@@ -215,8 +215,8 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)
-    plan, has_withdrawn = state.plan(context, command.rules), meta.history.hiding is not None
-    is_relabelled = review_speakers(context.window, plan.revision, has_withdrawn=has_withdrawn)
+    plan, has_removed = state.plan(context, command.rules), meta.history.hiding is not None
+    is_relabelled = review_speakers(context.window, plan.revision, has_removed=has_removed)
     outcome = compact(context.window, plan)
     outcome = dataclasses.replace(outcome, evicted=(*command.too_old, *outcome.evicted))
     state.note_rewrite(context, outcome, "fork", command.base_version, 0 if is_relabelled else None)

@@ -31,6 +31,14 @@ from context_node.state.apply.loads import (
 )
 from context_node.state.apply.patched_metadata import patch_message
 from context_node.state.apply.pins import pin
+from context_node.state.apply.quote_cleanups import (
+    begin_cleanup,
+    note_cleanup,
+    remove_quotes,
+    share,
+    shared_state,
+    withhold,
+)
 from context_node.state.apply.recounts import recounted_items
 from context_node.state.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.state.apply.switches import (
@@ -39,15 +47,7 @@ from context_node.state.apply.switches import (
     head_window,
     switch_branch,
 )
-from context_node.state.apply.turns import append_to_turn, stop_withdrawn_turn
-from context_node.state.apply.withdrawals import (
-    begin_withdrawal,
-    note_withdrawal,
-    share,
-    shared_state,
-    withdraw_quotes,
-    withhold,
-)
+from context_node.state.apply.turns import append_to_turn, stop_turn_if_gone
 from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
 from context_node.state.shard.clock_resets import reset_times
@@ -168,11 +168,9 @@ class Machine(ShardState):
             before = shared_state(context)
             outcome = self._apply_other(index, command, found)
             if context is not None and isinstance(command, SwitchBranch | EraseMessage | Tombstone):
-                stop_withdrawn_turn(
-                    context.meta, command.seq if type(command) is EraseMessage else 0
-                )
+                stop_turn_if_gone(context.meta, command.seq if type(command) is EraseMessage else 0)
             if context is not None and before is not None:
-                note_withdrawal(self, index, context, before)
+                note_cleanup(self, index, context, before)
             return outcome
         except RowsGone:
             raise  # the database is damaged; other replicas have another result
@@ -198,12 +196,12 @@ class Machine(ShardState):
             case WithholdMessages():
                 withhold(self, command)
             case BeginWithdrawal():
-                begin_withdrawal(self, index, command)
+                begin_cleanup(self, index, command)
             case WithdrawQuotes():
-                return Done(), withdraw_quotes(self, command)
+                return Done(), remove_quotes(self, command)
             case EndWithdrawals():
                 for done in command.indexes:
-                    self.withdrawals.pop(done, None)
+                    self.quote_cleanups.pop(done, None)
             case UseArchive():
                 use_archive(self, command)
             case NoteArchived():

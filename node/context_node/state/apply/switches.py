@@ -136,7 +136,7 @@ def compacted_switch(
     The context is unchanged until the result is passed to `carry_out_switch`.
     """
     plan = state.live_plan(context, rules)
-    if review_speakers(window, plan.revision, has_withdrawn=bool(head.hidden or hiding)):
+    if review_speakers(window, plan.revision, has_removed=bool(head.hidden or hiding)):
         head = replace(head, changed_seq=0)
     outcome = compact(window, plan)
     if head.evicted:

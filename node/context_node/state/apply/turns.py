@@ -1,4 +1,4 @@
-"""Applies the appends that change a turn, and stops a turn whose messages are withdrawn."""
+"""Applies the appends that change a turn, and stops a turn whose messages are gone."""
 
 from msgspec.structs import replace
 
@@ -49,7 +49,7 @@ def append_to_turn(
         _keep_prompt(state, context, change.prompt, change.version)
     context.meta.approvals = change.approvals or context.meta.approvals
     # The leader may have checked the question just before it was hidden or erased.
-    stop_withdrawn_turn(context.meta)
+    stop_turn_if_gone(context.meta)
     if event is None or change.passages is not None:
         state.touch(context)
     return result, event or Event("turn", context.id)
@@ -61,7 +61,7 @@ def with_draft(command: AppendMessages) -> tuple[PreparedMessage, ...]:
     return command.messages if draft is None else (*command.messages, draft)
 
 
-def stop_withdrawn_turn(meta: ContextMeta, erased_seq: int = 0) -> None:
+def stop_turn_if_gone(meta: ContextMeta, erased_seq: int = 0) -> None:
     """Stop the turn if a question or its newest message is gone, and let no such question wait.
 
     Call this after any command that may clear, hide, erase or delete. `erased_seq` is the message
@@ -79,11 +79,11 @@ def stop_withdrawn_turn(meta: ContextMeta, erased_seq: int = 0) -> None:
         return meta.status != ACTIVE or is_hidden or seq in erased
 
     waiting = tuple(each for each in turn.waiting if not is_gone(each.seq))
-    is_withdrawn = is_gone(turn.last.seq) or is_gone(turn.last_seq)
+    must_stop = is_gone(turn.last.seq) or is_gone(turn.last_seq)
     # The model has read an erased message of its branch, and might repeat it.
     if erased_seq in erased:
-        is_withdrawn |= erased_seq in meta.tree.branch(turn.last_seq)
-    if is_withdrawn and turn.state in ("running", "paused"):
+        must_stop |= erased_seq in meta.tree.branch(turn.last_seq)
+    if must_stop and turn.state in ("running", "paused"):
         turn = turn.after("stop")
     is_closed = turn.state != "running" and meta.open_message(turn.draft_seq) is None
     meta.turn = replace(turn, waiting=waiting, draft_seq=0 if is_closed else turn.draft_seq)

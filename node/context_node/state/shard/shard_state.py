@@ -95,7 +95,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     is saved again."""
     metadata: bytes = b""
     """If the event reports an edit to a message's metadata, the complete new metadata as JSON."""
-    is_withdrawal: bool = False
+    is_quote_cleanup: bool = False
     """Whether this event reports that text recalled from another chat was removed from the window,
     for example because the original was erased. The text must then be wiped from disk too."""
 
@@ -138,18 +138,18 @@ class ShardState:
         Each key is `(context id, incarnation)`. An id can be reused after deletion, and the
         incarnation number says which use is meant.
         """
-        self.withdrawals: dict[int, Withdrawal] = {}
+        self.quote_cleanups: dict[int, Withdrawal] = {}
         """Unfinished cleanup tasks, keyed by the Raft log index that created them.
 
         Recall can copy a message's text into the windows of the user's other chats. When that
         message is erased or hidden, a task removes the copies.
         """
-        self.withdrawn_indexes: dict[int, int] = {}
-        self.withdrawn_index = 0
+        self.cleanup_indexes: dict[int, int] = {}
+        self.cleanup_index = 0
         """Recall discards the results of a search across chats if the search began before this Raft
         log index. They could contain text that has since been erased.
 
-        This cutoff applies to the whole shard. `withdrawn_indexes` holds cutoffs for individual
+        This cutoff applies to the whole shard. `cleanup_indexes` holds cutoffs for individual
         users.
         """
         self.erased_messages = 0

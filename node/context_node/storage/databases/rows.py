@@ -197,10 +197,10 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         keys_since_ms=machine.keys_since_ms,
         erased_messages=machine.erased_messages,
         reached_ms=machine.reached_ms,
-        withdrawals=machine.withdrawals,
-        withdrawn_index=machine.withdrawn_index,
+        withdrawals=machine.quote_cleanups,
+        withdrawn_index=machine.cleanup_index,
         reports=machine.reports,
-        withdrawn_indexes=machine.withdrawn_indexes,
+        withdrawn_indexes=machine.cleanup_indexes,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode_machine(record))
 
@@ -285,8 +285,8 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.uploads = kept.uploads
     machine.retention, machine.keys_since_ms = kept.retention, kept.keys_since_ms
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
-    machine.withdrawals, machine.withdrawn_index = kept.withdrawals, kept.withdrawn_index
-    machine.reports, machine.withdrawn_indexes = kept.reports, kept.withdrawn_indexes
+    machine.quote_cleanups, machine.cleanup_index = kept.withdrawals, kept.withdrawn_index
+    machine.reports, machine.cleanup_indexes = kept.reports, kept.withdrawn_indexes
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -66,7 +66,7 @@ class Questions:
 
     async def begin(self, ref: ContextRef, intent: Intent | Post) -> TurnResult:
         """See `Turns.begin_turn`."""
-        await self.log.close_withdrawn(ref)
+        await self.log.close_interrupted(ref)
         return await self._begin(StoredAnswers(self.histories, ref), intent)
 
     async def _begin(self, history: StoredAnswers, intent: Intent | Post) -> TurnResult:
@@ -272,7 +272,7 @@ class Questions:
             return TurnResult("waiting", seq)
         async with self.log.on_branch_of(ref, old.waiting[-1].seq):
             if ref.turn.waiting != old.waiting:
-                raise Stale("A question that waited was withdrawn.")
+                raise Stale("A question that waited is gone.")
             turn = new_turn(ref, batch[0], batch[-1], writer)
             turn = turn.followed_by(old.waiting[len(batch) :], old)
             await self.log.start(ref, turn, answer=writer.first_form)

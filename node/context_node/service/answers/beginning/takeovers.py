@@ -48,7 +48,7 @@ HOPELESS = "The answer was interrupted too often. Try again."
 
 @dataclass(kw_only=True, eq=False)
 class Takeovers(Operations):
-    """Makes, hands out and withdraws offers. `Questions` begins the turn that takes one."""
+    """Makes, hands out and cancels offers. `Questions` begins the turn that takes one."""
 
     log: TurnLog
     histories: HistoryReader
@@ -164,7 +164,7 @@ class Takeovers(Operations):
             self._announce()
 
     async def renew_offer(self, context_id: str) -> None:
-        """Review an orphan now if a write has withdrawn its offer. A takeover's own settings are
+        """Review an orphan now if a write has cancelled its offer. A takeover's own settings are
         such a write, if a deploy has changed them. Hold the context's lock."""
         live = self.answers.contexts.get(context_id)
         if live is not None and live.offer is None and self.needs_review(live):
@@ -185,7 +185,7 @@ class Takeovers(Operations):
         ):
             return "declined"
         if turn.state == "abandoned" and not orphan.is_waiting:
-            if await _has_gone_on(history) or await history.is_withdrawn(turn.last_seq):
+            if await _has_gone_on(history) or await history.is_hidden_or_erased(turn.last_seq):
                 return "too_old"
             if orphans.has_crashed(turn) and turn.takeovers >= orphans.TAKEOVERS_MAX:
                 return "failed"

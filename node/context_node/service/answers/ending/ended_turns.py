@@ -82,7 +82,7 @@ class EndedTurns:
             raise TurnEnded(ended.message, **ended.details, withdrawn=reason) from None
 
     async def _write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
-        await self.log.close_withdrawn(ref)
+        await self.log.close_interrupted(ref)
         messages = writing.output.messages
         state = "stopped" if ref.newest is None else ref.turn.state_for(token)
         open_messages = ref.left_open_for(token)
@@ -92,8 +92,9 @@ class EndedTurns:
         }
         takes_text = bool(stopped)
         if stopped and messages:
-            # Its text may repeat what was withdrawn. A call that has run still gets its result.
-            takes_text = not await StoredAnswers(self.histories, ref).is_withdrawn(stopped[-1].seq)
+            # Its text may repeat what is gone. A call that has run still gets its result.
+            history = StoredAnswers(self.histories, ref)
+            takes_text = not await history.is_hidden_or_erased(stopped[-1].seq)
 
         match late_writes.classify(writing, seq_by_call, takes_text):
             case "nothing":

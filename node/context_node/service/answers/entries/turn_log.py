@@ -215,7 +215,7 @@ class TurnLog:
     ) -> None:
         """End the turns that the waiting questions would have got, each with an empty answer. With
         `seqs`, only those that have one of these questions."""
-        await self.close_withdrawn(ref)
+        await self.close_interrupted(ref)
         for batch in ref.turn.batches:
             if seqs is None or any(each.seq in seqs for each in batch):
                 async with self.on_branch_of(ref, ref.turn.waiting[-1].seq):
@@ -224,7 +224,7 @@ class TurnLog:
 
     async def drop_question(self, ref: ContextRef, seq: int) -> None:
         """Stop one question that waits. Those that would have shared its answer go on waiting."""
-        await self.close_withdrawn(ref)
+        await self.close_interrupted(ref)
         if alone := tuple(each for each in ref.turn.waiting if each.seq == seq):
             async with self.on_branch_of(ref, ref.turn.waiting[-1].seq):
                 await self._drop_batch(ref, "stopped", alone)
@@ -233,7 +233,7 @@ class TurnLog:
     async def _drop_batch(self, ref: ContextRef, ending: Interruption, batch: Batch) -> None:
         old, seq = ref.turn, ref.meta.last_seq + 1
         if not all(each in old.waiting for each in batch):
-            raise Stale("A question that waited was withdrawn.")
+            raise Stale("A question that waited is gone.")
         rest = tuple(each for each in old.waiting if each not in batch)
         turn = Turn(batch[0].bare, batch[-1].bare, last_seq=seq, lost_tokens=old.lost_tokens)
         turn = replace(turn.after(steps.ACTIONS[ending]), caller=old.caller_of(batch))
@@ -249,7 +249,7 @@ class TurnLog:
         if (draft := self.draft_so_far(ref)) is not None:
             await self.finalize_open_message(ref, ref.turn.draft_seq, replace(draft, open=True))
 
-    async def close_withdrawn(self, ref: ContextRef) -> None:
+    async def close_interrupted(self, ref: ContextRef) -> None:
         """Give its ending and its results to a turn that a clear, a hide or an erasure has stopped.
         Call this before another turn replaces the record, because nothing names its calls then."""
         if not ref.is_left_unclosed:

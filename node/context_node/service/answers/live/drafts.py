@@ -183,7 +183,7 @@ class Drafts(Operations):
         if left := [seq for seq, draft in live.stray_drafts.items() if _is_left(draft)]:
             return partial(self._seal, live, left, "abandoned")
         if live.may_be_unclosed:
-            return partial(self._close_withdrawn, live)
+            return partial(self._close_interrupted, live)
         if self.takeovers.needs_review(live):
             return partial(self.takeovers.review, live)
         turn = live.turn
@@ -227,8 +227,8 @@ class Drafts(Operations):
             return False
         return draft is not None
 
-    async def _close_withdrawn(self, live: LiveContext) -> None:
-        await self.log.close_withdrawn(ContextRef(live.replica, live.id))
+    async def _close_interrupted(self, live: LiveContext) -> None:
+        await self.log.close_interrupted(ContextRef(live.replica, live.id))
         live.may_be_unclosed = False
 
     async def _give_up(self, live: LiveContext) -> None:

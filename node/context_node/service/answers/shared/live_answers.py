@@ -49,7 +49,7 @@ class Draft:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """An orphan that the workers of its app may claim. Any change of its context withdraws it,
+    """An orphan that the workers of its app may claim. Any change of its context cancels it,
     until the node has looked at the turn again."""
 
     orphan: Orphan

@@ -205,7 +205,7 @@ class StoredAnswers:
                     results.append(replace(with_marks(message.as_new(), {}), id=id))
         return results
 
-    async def is_withdrawn(self, seq: int) -> bool:
+    async def is_hidden_or_erased(self, seq: int) -> bool:
         """Whether the question that message `seq` answers is hidden, or it or a step is erased."""
         asked, meta = (await self.question(seq)).seq, self.ref.meta
         branch, erased = meta.tree.branch(seq), erased_seqs(meta.history.erasures)

@@ -4,10 +4,12 @@ Recall can copy text from one chat into the window of another, in any shard. So 
 to remove such copies, with retries until all have done so. Messages that were derived from erased
 ones are erased too. See H8 in docs/promises.md for the guarantee.
 
-This cleanup is called a *withdrawal*. To wait for it, wrap the deletion:
+This is called a *quote cleanup*. To wait for it, wrap the deletion:
 
-    async with withdrawals.awaited(replica, [context_id]):
+    async with quote_cleanups.awaited(replica, [context_id]):
         await replica.propose(purge)
+
+Its stored records and its calls between nodes have "withdraw" in their names, which cannot change.
 """
 
 import asyncio
@@ -47,7 +49,7 @@ SHARDS_AT_ONCE = 2
 background job removes the copies from this many shards at a time. The limit is low to leave
 capacity for client requests."""
 
-WITHDRAWALS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
+CLEANUPS_AT_ONCE, CONTEXTS_AT_ONCE = 200, 16
 
 Erased = Mapping[str, Collection[int]]
 """Maps a context id to the seqs of its erased messages. The seq 0 stands for all messages."""
@@ -59,7 +61,7 @@ LEFT = (
 
 
 @dataclass(kw_only=True, eq=False)
-class Withdrawals(Operations):
+class QuoteCleanups(Operations):
     """The operations that remove quotes of deleted or hidden messages.
 
     A window can quote messages from the user's other chats. When such a message is deleted or
@@ -88,7 +90,7 @@ class Withdrawals(Operations):
         await self._finish_own(replica, context_ids)
 
     async def _finish_own(self, replica: Replica, context_ids: Collection[str]) -> None:
-        due = replica.machine.withdrawals.items()
+        due = replica.machine.quote_cleanups.items()
         try:
             if own := {index: each for index, each in due if each.context_id in context_ids}:
                 await self._finish(replica, own, self.shards.count)
@@ -115,7 +117,7 @@ class Withdrawals(Operations):
     async def withdraw_in_context(self, context_id: str, sources: list[str]) -> None:
         """Remove the excerpts of other chats that recall has added to a context's window. Only
         excerpts of the chats with ids in `sources` are removed."""
-        await self._withdraw(
+        await self._clean_up(
             self.shards.replica_for(context_id), context_id, dict.fromkeys(sources, ())
         )
 
@@ -128,9 +130,9 @@ class Withdrawals(Operations):
         """
         while True:
             await asyncio.sleep(coalesced(FINISH_S))
-            for replica in [one for one in self.shards.all() if one.machine.withdrawals]:
-                due = iter(list(replica.machine.withdrawals.items()))
-                while replica.leads and (some := dict(islice(due, WITHDRAWALS_AT_ONCE))):
+            for replica in [one for one in self.shards.all() if one.machine.quote_cleanups]:
+                due = iter(list(replica.machine.quote_cleanups.items()))
+                while replica.leads and (some := dict(islice(due, CLEANUPS_AT_ONCE))):
                     with suppress(ApiError, StorageError):  # The next round or leader repeats it.
                         await self._finish(replica, some, SHARDS_AT_ONCE)
 
@@ -166,11 +168,11 @@ class Withdrawals(Operations):
             wanted = ListFilter(ListContexts(scope.tenant, "any", {scope.key: scope.value}, "id"))
             after = None
             while found := await find_positions(replica, wanted, after, CONTEXTS_AT_ONCE):
-                await gather_all(self._withdraw(replica, name, gone) for _, name in found)
+                await gather_all(self._clean_up(replica, name, gone) for _, name in found)
                 after = found[-1]
                 await next_slice()
 
-    async def _withdraw(self, replica: Replica, context_id: str, gone: Erased) -> None:
+    async def _clean_up(self, replica: Replica, context_id: str, gone: Erased) -> None:
         await next_slice()
         if (context := replica.machine.contexts.get(context_id)) is not None:
             meta, extents = context.meta, context.window_extents()

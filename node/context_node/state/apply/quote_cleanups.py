@@ -2,7 +2,7 @@
 
 Recall can copy a message into the windows of the same user's other chats. Erasing or hiding it
 therefore queues a cleanup task, a `Withdrawal`. Both happen in one Raft entry, so a crash cannot
-lose the task. `service/windows/withdrawals.py` runs the tasks.
+lose the task. `service/windows/quote_cleanups.py` runs the tasks.
 """
 
 from typing import NamedTuple
@@ -85,7 +85,7 @@ def shared_state(context: Context | None) -> SharedState | None:
     )
 
 
-def note_withdrawal(state: ShardState, index: int, context: Context, before: SharedState) -> None:
+def note_cleanup(state: ShardState, index: int, context: Context, before: SharedState) -> None:
     """Schedule a cleanup of other chats if a Raft command has purged this one, or has changed what
     recall may copy from it, for example by erasing a message. The other chats' windows may already
     hold copies.
@@ -96,14 +96,14 @@ def note_withdrawal(state: ShardState, index: int, context: Context, before: Sha
     meta, now = context.meta, shared_state(context)
     assert now is not None
     if context.id not in state.contexts:
-        state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, (0,))
+        state.quote_cleanups[index] = Withdrawal(context.id, meta.sharing.shared_in, (0,))
     # Joining a further scope invalidates no quotes, so compare only the scopes from before.
     elif now._replace(is_in_scopes=now.is_in_scopes[: len(before.is_in_scopes)]) != before:
         erased = tuple(erased_seqs(meta.history.erasures[before.erasures :]))
-        state.withdrawals[index] = Withdrawal(context.id, meta.sharing.shared_in, erased)
+        state.quote_cleanups[index] = Withdrawal(context.id, meta.sharing.shared_in, erased)
 
 
-def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) -> None:
+def begin_cleanup(state: ShardState, index: int, command: BeginWithdrawal) -> None:
     """Invalidate the searches across a user's chats that began before Raft log entry `index`.
 
     This is part of erasing a message. A search in progress may already have read the message, and
@@ -111,23 +111,23 @@ def begin_withdrawal(state: ShardState, index: int, command: BeginWithdrawal) ->
     """
     # Recent scopes are tracked separately, so that one user's erasure does not disturb another's
     # recall.
-    indexes = state.withdrawn_indexes
+    indexes = state.cleanup_indexes
     for key in map(_key, command.scopes):
         # Reinserting keeps the dict ordered by index, so the oldest scope is dropped first.
         indexes.pop(key, None)
         indexes[key] = index
     while len(indexes) > SCOPES_MAX:
-        state.withdrawn_index = indexes.pop(next(iter(indexes)))
+        state.cleanup_index = indexes.pop(next(iter(indexes)))
 
 
-def check_not_withdrawn(state: ShardState, context: Context, shared: Shared) -> None:
+def check_may_quote(state: ShardState, context: Context, shared: Shared) -> None:
     """Raise `Stale` if search results from the user's other chats (`shared`) may no longer be added
     to this context's window.
 
     This happens if messages were erased or hidden during the search, or if the context lost access
     to those chats.
     """
-    index = state.withdrawn_indexes.get(_key(shared.scope), state.withdrawn_index)
+    index = state.cleanup_indexes.get(_key(shared.scope), state.cleanup_index)
     if shared.searched_index < index or not state.recalls_in(context.meta, shared.scope):
         raise Stale("Quotes of other contexts were withdrawn during the search.")
 
@@ -136,7 +136,7 @@ def _key(scope: RecallScope) -> int:
     return int(scope.digest[:8], 16)
 
 
-def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
+def remove_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
     """Remove text that recall has copied into a context's window, for example because the original
     was erased. `command.sources` names the chats that the text came from. This does not postpone
     the context's expiry.
@@ -153,4 +153,4 @@ def withdraw_quotes(state: ShardState, command: WithdrawQuotes) -> Event | None:
     context.meta.revision += 1
     state.note_rewrite(context, NOTHING, "erasure")
     state.changes.touch(context)
-    return replace(compaction_event(context), is_withdrawal=True)
+    return replace(compaction_event(context), is_quote_cleanup=True)
