@@ -346,13 +346,13 @@ def _lines(parts: list[dict[str, Any]], is_unfolded: bool) -> Iterator[str]:
     """Yield the terminal lines for a message's parts, such as its text and its tool calls. Anything
     other than text is cut to one line, unless `is_unfolded` is set."""
     # These load the whole library, which commands that show no message should not wait for.
-    from context_node.state.messages.texts import ALL_KINDS, passages, waits_for_approval
+    from context_node.state.messages.texts import ALL_KINDS, text_spans, waits_for_approval
     from context_windows.messages.parts import CALL, RESULT, TEXT, UNSEEN
 
     def row(label: str, value: Any) -> str:
         return f"{click.style(safe(label), bold=True)} {value_text(value, is_unfolded)}"
 
-    for kind, text, tool, piece in passages(parts, ALL_KINDS):
+    for kind, text, tool, piece in text_spans(parts, ALL_KINDS):
         members = {name: value for name, value in piece.part.items() if name != "type"}
         if kind == TEXT:
             yield safe(text)

@@ -73,7 +73,7 @@ _ENCODED_RUN: Final = b"\1" * ENCODED_CHARS_MIN
 _ENCODED: Final = re.compile(rf"(?<![\w+/-])[\w+/-]{{{ENCODED_CHARS_MIN},}}=*", re.ASCII)
 
 
-class Passage(NamedTuple):
+class TextSpan(NamedTuple):
     """The text extracted from one content block of a message, such as a text block or a tool
     call."""
 
@@ -96,7 +96,7 @@ _decode_message = msgspec.json.Decoder(_Message).decode
 _decode_json = msgspec.json.Decoder(float_hook=str).decode
 
 
-def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[Passage]:
+def text_spans(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterator[TextSpan]:
     """Yield the text of each of a message's content blocks (`parts`), in order. `kinds` selects the
     types of content to include, such as plain text or tool calls."""
     for position, part in enumerate(parts):
@@ -105,13 +105,13 @@ def passages(parts: Sequence[Any], kinds: Container[int] = OWN_KINDS) -> Iterato
             shown = {**part, "preliminary": False} if "preliminary" in part else part
             pieces = read_part(shown, {}, position)
             for piece in pieces:
-                yield Passage(piece.kind, _text(piece), pieces[0].name, piece)
+                yield TextSpan(piece.kind, _text(piece), pieces[0].name, piece)
 
 
 def said_text(parts: Sequence[Any]) -> str:
     """Join the plain text blocks of a message with newlines, ignoring tool calls, files and all
     other content."""
-    return "\n".join([passage.text for passage in passages(parts, (TEXT,))])
+    return "\n".join([span.text for span in text_spans(parts, (TEXT,))])
 
 
 def message_text(body: bytes) -> str:
@@ -124,8 +124,8 @@ def message_text(body: bytes) -> str:
             lines.append(_unescaped(parts[0]["text"], 0))
         else:
             # A model may search too, so a raw output that it must not get is not indexed.
-            for passage in passages([*map(with_model_output, parts)]):
-                lines += _searched(passage)
+            for span in text_spans([*map(with_model_output, parts)]):
+                lines += _searched(span)
     except msgspec.DecodeError, AttributeError, KeyError, TypeError, RecursionError:
         pass  # A flush must not fail because of one message.
     text = "\n".join(filter(None, lines))
@@ -143,7 +143,7 @@ def plain_text(message: Message, *, is_detailed: bool = False) -> str:
     """
     lines, kinds = [], OWN_KINDS | {PROVIDER_SUMMARY} if is_detailed else OWN_KINDS
     parts = [*map(with_model_output, message["parts"])]
-    for kind, text, tool, piece in passages(parts, kinds):
+    for kind, text, tool, piece in text_spans(parts, kinds):
         call_id = f", id {piece.call_id}" if is_detailed else ""
         if (kind == TEXT or summary_provider(piece.part)) and text.strip():
             lines.append(text)
@@ -217,10 +217,10 @@ def _is_record(item: Any) -> bool:
     return type(item) is dict and "text" in item and not str(item.get("type")).endswith("text")
 
 
-def _searched(passage: Passage) -> list[str]:
+def _searched(span: TextSpan) -> list[str]:
     """Return the strings to put in the search index for one content block of a message, such as a
     tool call's name and arguments."""
-    kind, text, tool, piece = passage
+    kind, text, tool, piece = span
     output = text if kind == RESULT else piece.part.get("output", "") if tool == _READ else ""
     # A call of `search_history` would be its own best match, and the results of the history tools
     # only copy other messages.

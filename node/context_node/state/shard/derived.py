@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from context_node.state.api.searches import Source
-from context_node.state.messages.texts import passages
+from context_node.state.messages.texts import text_spans
 from context_node.state.shard.sharing import is_profile
 from context_windows.messages.parts import CALL_AND_RESULT, RESULT
 from context_windows.window.ranges import Range, merged
@@ -79,8 +79,8 @@ def named_sources(body: bytes, own_id: str) -> set[Source]:
     if is_profile(own_id):
         return {*entry_sources(message)}
     found = set[Source]()
-    for passage in passages(message["parts"], (RESULT, CALL_AND_RESULT)):
-        for text in _results(passage.piece.value, 0) if passage.kind == RESULT else ():
+    for span in text_spans(message["parts"], (RESULT, CALL_AND_RESULT)):
+        for text in _results(span.piece.value, 0) if span.kind == RESULT else ():
             named = _NAMED.findall(text)[: 1 if text.startswith(f"{_SIGN}#") else None]
             found.update([Source(other or own_id, int(seq)) for seq, other in named])
     return found
