@@ -8,7 +8,7 @@ from contextstore import Answer, Store
 from contextstore.core.contexts import ContextCalls
 from support.archive.archive_calls import metric
 from support.machine.waiting import wait_until
-from support.requests.scripts import Model, call, question
+from support.requests.scripts import Model, call, question, seen_in
 
 
 def watch_writes(monkeypatch, on_response):
@@ -84,3 +84,23 @@ def test_a_call_that_needs_approval_does_not_start_with_the_result_before_it(cha
 
     assert [each.id for each in reply.result().undecided] == ["c2"]
     assert [each.id for each in ran] == ["c1"]
+
+
+@pytest.mark.parametrize(
+    ("options", "is_joined"), [({}, True), ({"steer": False}, False)], ids=["default", "unsteered"]
+)
+def test_a_follow_up_during_a_tool_joins_the_answer_only_with_steer(chat, options, is_joined):
+    first, second, replies = Model(call(1), call(2), "First."), Model("Second."), []
+
+    def run_tool(_):
+        if not replies:
+            replies.append(chat.respond(question(2), second))
+        return "Done"
+
+    answer = chat.respond(question(1), first, run_tool=run_tool, **options).result()
+
+    assert answer.text == "First."
+    assert replies[0].result().text == ("First." if is_joined else "Second.")
+    has_read = ["Question 2" in seen_in(window) for window in first.windows]
+    assert has_read == [False, is_joined, is_joined]
+    assert len(second.windows) == (0 if is_joined else 1)

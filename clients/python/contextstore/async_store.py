@@ -960,6 +960,7 @@ class AsyncContext:
         replaces: MessageName | None = None,
         regenerate: str | None = None,
         if_busy: IfBusy = "wait",
+        steer: bool = True,
         recall: bool | None = None,
         steps_max: int = 25,
         answer_s: float = 600.0,
@@ -1006,6 +1007,8 @@ class AsyncContext:
                 search. Another worker takes the answer over even if such a call has an unknown
                 outcome. The call itself is never started again.
             data: A small JSON value for that worker, such as where a bot has to send the answer.
+            steer: Whether the model reads a follow-up after its next tool call, and answers it too.
+                With False, the follow-up waits for an answer of its own.
             steps_max: How often the model may be called before the answer ends as `step_limit`.
             answer_s: The answer fails if a tool, or the model's next chunk, takes longer than this.
 
@@ -1016,7 +1019,7 @@ class AsyncContext:
             TypeError: `needs_approval` is given without `run_tool`, or `owner` is no id.
         """
         calls = self._calls if owner is ... else self._calls.for_user(user_id(owner))
-        turn = TurnCalls(calls, answer_s, self._store._live, is_patient=True)
+        turn = TurnCalls(calls, answer_s, self._store._live, is_patient=True, steers=steer)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
         # Without `run_tool`, a framework may start each call as soon as the model has made it.

@@ -62,10 +62,16 @@ class TurnCalls:
     """The logic behind `Context.turn`. This class does no I/O itself.
 
     With `is_patient`, its requests outlast an outage of the store, as in the background they can.
+    Unless it `steers`, its windows have no question that has come since the turn began.
     """
 
     def __init__(
-        self, context: ContextCalls, answer_s: float, live: LiveChannel, is_patient: bool = False
+        self,
+        context: ContextCalls,
+        answer_s: float,
+        live: LiveChannel,
+        is_patient: bool = False,
+        steers: bool = True,
     ) -> None:
         self.lease = Lease()
         self.span = AnswerSpan(context, self.lease)
@@ -100,6 +106,8 @@ class TurnCalls:
         self.is_handed_over = False
         self.path, self.clock = context.path, context.exchange.nodes.clock
         self._context, self._live, self._is_patient = context, live, is_patient
+        self._steering: JsonObject = {} if steers else {"steer": False}
+        """Goes with each write, because the node does not remember it."""
         self._is_leaving = self._can_hand_over = self._is_writer_silent = False
         self._skips_saves_until = 0.0
         self._window: tuple[WindowRead, Window] | None = None
@@ -384,7 +392,7 @@ class TurnCalls:
             return send() if timeout_s else self._patiently(send, body)
 
         try:
-            response, window = yield from send_results(post, body)
+            response, window = yield from send_results(post, body | self._steering)
         except ContextStoreError as error:
             if error.code == "turn_ended":
                 self.lease.state = error.details["state"]
@@ -485,7 +493,7 @@ class TurnCalls:
     def _send_last(self, body: JsonObject, timeout_s: float | None) -> Steps[Response]:
         """Send a write of a worker that leaves its turn."""
         send = partial(self._context.send, "POST", self.lease.path, timeout_s=timeout_s)
-        return send_results(lambda each: send(body=each), body)
+        return send_results(lambda each: send(body=each), body | self._steering)
 
     def _rest(self, ending: Ending | None) -> list[JsonObject]:
         """Return what the node lacks of an answer that is given up."""
