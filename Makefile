@@ -29,6 +29,7 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 ARGS :=
 NAME :=
 DATA :=
+FILE :=
 IMAGE := contextstore:$(VERSION)
 PLATFORM :=
 
@@ -147,6 +148,10 @@ coverage: setup
 	$(BIN)/coverage html --directory build/coverage/html
 	$(BIN)/coverage json --quiet -o build/coverage/report.json
 	@$(BIN)/python tools/package_coverage.py build/coverage/report.json
+
+# The script installs mutmut, so that no other target waits for it.
+mutants: setup
+	@$(BIN)/python tools/mutants/run.py --files "$(FILE)" $(ARGS)
 
 # Without --strict, a package that is missing on PyPI would count as free of vulnerabilities.
 audit: setup

@@ -84,7 +84,8 @@ def problems() -> Iterator[str]:
                     f"{subset.name}: {name} {sorted(versions)} differs from {dev.name}; run `make"
                     " lock`"
                 )
-    for source in (*ROOT.glob("tests/*/*/requirements.in"), *ROOT.glob("bench/peers/**/*.in")):
+    patterns = "tests/*/*/requirements.in", "tools/*/requirements.in", "bench/peers/**/*.in"
+    for source in (path for pattern in patterns for path in ROOT.glob(pattern)):
         wanted = re.findall(r"^\w[^#\n]*", source.read_text(), re.MULTILINE)
         yield from unmet(wanted, source.with_suffix(".lock"))
         yield from unclean(source.with_suffix(".lock"))

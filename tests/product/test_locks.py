@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-SOURCES = [path for top in ("bench", "tests") for path in (ROOT / top).rglob("requirements.in")]
+TOPS = "bench", "tests", "tools"
+SOURCES = [path for top in TOPS for path in (ROOT / top).rglob("requirements.in")]
 
 
 @pytest.mark.parametrize("source", sorted(SOURCES), ids=lambda path: path.parent.name)
