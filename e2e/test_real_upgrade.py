@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION, REVISION
+from context_windows.compaction.revisions import PREVIOUS_REVISION, REVISION
 from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
 from drivers.kubernetes_cli import Unavailable, apply, kubectl, run, until
@@ -113,7 +113,7 @@ def test_b5_a_cluster_of_0_4_refuses_a_roll_and_is_upgraded_by_hibernation(
     until("all pods are gone", lambda: not cluster.pods())
     cluster.apply(version=NEXT_VERSION, hibernate=False)
     cluster.wait_ready(3)
-    assert feature_level(cluster) == OLDEST_REVISION
+    until("the previous release's level", lambda: feature_level(cluster) == PREVIOUS_REVISION)
     advice = cluster.wait_condition("UpgradeFinalized", "False")["message"]
     run(*re.findall("`(.+?)`", advice)[0].split())
     cluster.wait_condition("UpgradeFinalized", "True")

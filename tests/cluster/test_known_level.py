@@ -5,7 +5,7 @@ import re
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -165,12 +165,15 @@ def test_a_start_without_the_secret_does_not_raise_a_members_level(tmp_path: Pat
     [
         (NEWEST, OLDEST_REVISION, ""),
         (PREVIOUS_REVISION - 1, OLDEST_REVISION, "Go through release"),
-        (0, PREVIOUS_REVISION, ""),
+        (PREVIOUS_REVISION, PREVIOUS_REVISION, ""),
+        (PREVIOUS_REVISION, PREVIOUS_REVISION - 1, "Go through release"),
+        (PREVIOUS_REVISION, 1, "has not learned"),
+        (0, PREVIOUS_REVISION, "Go through release"),
         (0, OLDEST_REVISION, "Go through release"),
-        (0, 1, "has not learned"),
+        (0, 1, "Go through release"),
     ],
 )
-def test_b6_a_node_that_may_be_older_than_the_previous_release_is_refused(
+def test_b6_a_node_that_is_too_old_or_may_run_with_such_nodes_is_refused(
     revision: int, level: int, error: str
 ) -> None:
     members = Members(Mock(**{"shards.held.return_value": None}), "new", NEWEST)
@@ -190,6 +193,41 @@ def test_b6_a_node_that_may_be_older_than_the_previous_release_is_refused(
                 errors.append(str(refused))
         assert [error in each for each in errors] == [True, True] * bool(error)
         assert all(side.session for side in sides) == (not error)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", range(OLDEST_REVISION, PREVIOUS_REVISION))
+def test_b5_a_cluster_that_skips_a_release_gets_its_level_once_all_members_support_it(
+    level: int, tmp_path: Path
+) -> None:
+    async def check() -> None:
+        cluster = TestCluster(tmp_path, revision=level)
+        with patch.object(Members, "release_error", return_value=""):  # They are one release.
+            await cluster.start(3)
+            for node in cluster.nodes:
+                await node.kill()
+        *others, late = cluster.nodes
+
+        def levels() -> set[int]:
+            return {cluster_parts(node).members.level() for node in cluster.alive}
+
+        async def has_risen() -> bool:
+            return levels() != {level} and len(levels()) == 1
+
+        for node in cluster.nodes:
+            node.options = replace(node.options, revision=NEWEST)
+        for node in others:
+            await node.start()
+        rules = await until(lambda: rules_of(others[0]))
+        assert (rules.compaction_revision, levels()) == (PREVIOUS_REVISION, {level})
+
+        await late.start()
+
+        await until(has_risen)
+        assert levels() == {PREVIOUS_REVISION}
+        await cluster.stop()
+
+    run(check())
 
 
 @pytest.mark.slow

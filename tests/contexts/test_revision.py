@@ -18,7 +18,7 @@ from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVIS
 from support.contexts.window_messages import user
 from support.disks.stored_shard import StoredShard
 
-DIGESTS = {4: "49a55ce14c6cdf0b", 5: "9c9eed392bdcd326"}
+DIGESTS = {4: "49a55ce14c6cdf0b", 5: "9c9eed392bdcd326", 6: "ed47151430cb4873"}
 """By revision. Add a line for a new revision, and never change a released one."""
 
 POLICIES: list[Any] = [

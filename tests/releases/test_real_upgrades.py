@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from context_node.state.shard.commands import NEWEST
+from context_windows.compaction.revisions import PREVIOUS_REVISION
 from support.api.cluster_calls import call, send
 from support.archive.postgres import postgres_server
 from support.clients.typescript_client import build_client
@@ -19,8 +20,16 @@ from support.fault_runs.upgrade_run import UpgradeRun
 from support.machine.missing import skip_outside_ci
 from support.machine.waiting import wait_until
 from support.nodes.processes import PlainNode, run_command, running_node, running_process
-from support.releases.builds import COMMITS, OLDEST, PREVIOUS, program_of, python_of, source_of
-from support.releases.clusters import release_cluster, run_release
+from support.releases.builds import (
+    COMMITS,
+    OLDEST,
+    OPENED,
+    PREVIOUS,
+    program_of,
+    python_of,
+    source_of,
+)
+from support.releases.clusters import ReleaseCluster, release_cluster, run_release
 from support.releases.frozen import Release, assert_reads, files_in, read
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.crash, pytest.mark.timeout(2400)]
@@ -30,7 +39,7 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
     """The cluster begins as 0.4, so its volumes have records and log entries of that release."""
     if missing := build_client():
         skip_outside_ci(missing)
-    run = UpgradeRun(tmp_path, python_of(PREVIOUS), first_python=python_of(OLDEST))
+    run = UpgradeRun(tmp_path, [python_of(release) for release in OPENED])
 
     with logs_on_error(tmp_path):
         report = asyncio.run(run.upgrade())
@@ -46,7 +55,7 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
     )
 
 
-@pytest.mark.parametrize("release", ["0.3", OLDEST, PREVIOUS])
+@pytest.mark.parametrize("release", ["0.3", *OPENED])
 def test_h1_a_power_cut_before_an_upgrade_loses_nothing(release: str, tmp_path: Path) -> None:
     data = tmp_path / "data"
     words = ["-m", "context_node", "dev", "--port", "0", "--shards", "2", "--data-dir", str(data)]
@@ -113,7 +122,7 @@ def test_b5_b6_an_older_volume_is_refused_untouched_and_works_after_0_4(
 ADVICE = f"Go through release {PREVIOUS}: run it on all nodes", "Or stop all nodes"
 
 
-def test_b5_a_stopped_cluster_of_0_4_skips_a_release_and_can_go_back_only_to_that(
+def test_b5_a_stopped_cluster_of_0_4_skips_releases_and_can_go_back_only_to_the_previous(
     tmp_path: Path,
 ) -> None:
     """It begins as 0.3, so its volumes have records and log entries of that release."""
@@ -140,18 +149,20 @@ def test_b5_a_stopped_cluster_of_0_4_skips_a_release_and_can_go_back_only_to_tha
         written = history_and_windows(other)
         assert_are_apart(late, first)
         assert call(f"{late.url}/v1/contexts/other")[0] == 503
+        assert cluster.level() == 4
         cluster.replace(late)
-        assert (cluster.level(), cluster.differing_shards()) == (4, [])
+        cluster.wait_for_level(PREVIOUS_REVISION)
+        assert cluster.differing_shards() == []
 
         backups = str(tmp_path / "backups")
         run_release((), "backup", "create", backups, "--url", first.url)
         run_release(program_of(PREVIOUS), "backup", "verify", backups)
-        with pytest.raises(subprocess.CalledProcessError):
-            run_release(program_of(OLDEST), "backup", "verify", backups)
         cluster.kill()
-        for node in cluster.nodes:
-            assert cluster.begin(node, program_of(OLDEST)).process.wait_end() == 2
-            assert "Start that release or a later one" in "".join(node.process.errors)
+        for release in OPENED[:-1]:
+            with pytest.raises(subprocess.CalledProcessError):
+                run_release(program_of(release), "backup", "verify", backups)
+            for node in cluster.nodes:
+                assert_cannot_go_back(cluster, node, release)
         cluster.start(program_of(PREVIOUS))
         assert (history_and_windows(other), cluster.differing_shards()) == (written, [])
 
@@ -161,7 +172,7 @@ def test_b5_a_stopped_cluster_of_0_4_skips_a_release_and_can_go_back_only_to_tha
         assert (history_and_windows(chat), cluster.differing_shards()) == (before, [])
 
 
-def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_through_0_5(
+def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_through_the_previous(
     tmp_path: Path,
 ) -> None:
     with release_cluster(tmp_path) as cluster:
@@ -180,13 +191,17 @@ def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_thro
         cluster.replace(early, program_of(OLDEST))
         assert cluster.differing_shards() == []
 
-        # Until the upgrade to 0.5 is finalized, a node of 0.4 may return at any time.
-        for node in cluster.nodes:
-            cluster.replace(node, program_of(PREVIOUS))
-        early.stop()
-        cluster.begin(early).process.wait_ready()
-        assert_are_apart(second, early)
-        cluster.finalize(5, program_of(PREVIOUS))
+        # Until the upgrade to a release is finalized, a node of the one before may return.
+        for level, release in enumerate(OPENED[1:], 5):
+            for node in cluster.nodes:
+                cluster.replace(node, program_of(release))
+            early.stop()
+            cluster.begin(early).process.wait_ready()
+            assert_are_apart(second, early)
+            cluster.finalize(level, program_of(release))
+            if release != PREVIOUS:
+                assert call(f"{early.url}/health/ready")[0] == 503
+                cluster.replace(early, program_of(release))
         cluster.settle()
         assert call(f"{early.url}/health/ready")[0] == 200
         assert history_and_windows(f"{early.url}/v1/contexts/chat") == before
@@ -197,6 +212,49 @@ def test_b6_a_running_cluster_of_0_4_refuses_this_release_until_it_has_gone_thro
         early.wipe()
         cluster.begin(early).process.wait_ready()
         wait_until(lambda: call(f"{early.url}/v1/contexts/chat")[0] == 200, "a connection")
+
+
+@pytest.mark.parametrize("last", ["0.5", "0.6"])
+def test_b5_a_cluster_at_the_level_of_0_5_gets_the_features_of_0_6_and_never_goes_back_to_0_5(
+    last: str, tmp_path: Path
+) -> None:
+    """The cluster last ran 0.5, or 0.6 without finalizing. One node is down at its first start."""
+    with release_cluster(tmp_path) as cluster:
+        first, second, late = cluster.nodes
+        chat, shared = (f"{first.url}/v1/contexts/{name}" for name in ("chat", "shared"))
+        cluster.found(program_of("0.5"))
+        converse(chat)
+        cluster.kill()
+        cluster.start(program_of(last))
+        before = history_and_windows(chat)
+        cluster.kill()
+
+        for node in first, second:
+            cluster.begin(node).process.wait_ready()
+        wait_until(lambda: call(f"{chat}/context?at_version=1")[0] == 200, "leaders")
+        assert history_and_windows(chat) == before
+        wait_until(lambda: call(shared, "PUT", {"needs_approval": ["pay"]})[0] < 300, "a write")
+        send(f"{shared}/metadata", "PATCH", {"metadata": {"user": "ann"}})
+        members = send(f"{shared}/members", "PUT", {"add": ["bob"]})["metadata"]
+        second.kill()
+        assert_cannot_go_back(cluster, second, "0.5")
+
+        cluster.begin(second)
+        cluster.begin(late)
+        cluster.settle()
+        cluster.wait_for_level(PREVIOUS_REVISION)
+        for node in cluster.nodes:
+            cluster.replace(node, program_of(PREVIOUS))
+        assert send(f"{shared}/members", "PUT", {"add": ["bob"]})["metadata"] == members
+        assert (history_and_windows(chat), cluster.differing_shards()) == (before, [])
+        cluster.kill()
+        for node in cluster.nodes:
+            assert_cannot_go_back(cluster, node, "0.5")
+
+
+def assert_cannot_go_back(cluster: ReleaseCluster, node: PlainNode, release: str) -> None:
+    assert cluster.begin(node, program_of(release)).process.wait_end() == 2
+    assert "Start that release or a later one" in "".join(node.process.errors)
 
 
 def assert_are_apart(old: PlainNode, new: PlainNode) -> None:

@@ -23,6 +23,7 @@ from context_node.storage.databases.state_store import StateStore
 from context_node.storage.disk import REAL_DISK
 from context_node.storage.migrations import DATA_FORMAT, FIRST_FORMAT
 from context_node.storage.sqlite import connect
+from context_windows.compaction.revisions import PREVIOUS_REVISION
 from support.api.cluster_calls import send
 from support.archive.archive_calls import query
 from support.archive.postgres import postgres_server
@@ -132,14 +133,16 @@ def test_b5_a_killed_cluster_opens_and_its_replicas_agree(release: Release, tmp_
     reads = Release(folder).json("reads")
     with release_cluster(folder) as cluster:
         cluster.start()
-        assert cluster.level() == release.json("formats")["feature_level"]
+        level = max(release.json("formats")["feature_level"], PREVIOUS_REVISION)
+        cluster.wait_for_level(level)
         assert cluster.differing_shards() == []
         for node in cluster.nodes:
             assert_reads(node.url, reads)
 
-        for level in (None, NEWEST):
-            if level:
-                cluster.finalize(level)
+        for is_finalized in (False, True):
+            if is_finalized:
+                assert cluster.level() == level
+                cluster.finalize(NEWEST)
             for kind in KINDS:
                 message = {"role": "user", "content": "And then? " * 150}
                 send(f"{node.url}/v1/contexts/{kind}/messages", "POST", {"message": message})

@@ -5,10 +5,10 @@ log entry names a revision, and a release can apply earlier ones as well as its 
 always uses the newest. CONTRIBUTING.md says how to change a rule.
 """
 
-REVISION = 6
+REVISION = 7
 """The rules of this release. It equals the node's newest feature level."""
 
-PREVIOUS_REVISION = 5
+PREVIOUS_REVISION = 6
 """The rules of the previous release, which is the oldest whose nodes may run with this one."""
 
 OLDEST_REVISION = 4

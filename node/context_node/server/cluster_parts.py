@@ -120,6 +120,6 @@ class ClusterParts:
         self._spawn(self.heartbeat.run_ticks(), "ticks")
         self._spawn(self.heartbeat.run_reports(), "reports")
         self._spawn(self.membership.run_registration(), "registration")
-        self._spawn(self.membership.run_level_poll(), "level poll")
+        self._spawn(self.membership.run_level_catch_up(), "level catch-up")
         self._spawn(self.snapshot_transfers.run_snapshots(), "snapshots")
         self._spawn(self.leader_transfers.run_fitness_watch(), "fitness watch")

@@ -50,7 +50,7 @@ class Migration:
 
 MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # The fields that records have gained in 0.5.
-    Migration(),  # Those of the release after it.
+    Migration(),  # Those of 0.6.
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""
@@ -61,11 +61,11 @@ FIRST_FORMAT: Final = 5
 DATA_FORMAT: Final = FIRST_FORMAT + len(MIGRATIONS)
 """The version of the on-disk data format that this release writes."""
 
-PREVIOUS_RELEASE: Final = "0.5"
+PREVIOUS_RELEASE: Final = "0.6"
 """The oldest release whose nodes may run with this one. Its feature level is
 `PREVIOUS_REVISION`."""
 
-PREVIOUS_FORMAT: Final = 6
+PREVIOUS_FORMAT: Final = 7
 """The data format of the previous release."""
 
 OLDEST_RELEASE: Final = "0.4"

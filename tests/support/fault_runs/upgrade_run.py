@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import sys
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -25,8 +26,9 @@ PROBES = 16
 class UpgradeRun(ClientRun):
     """`upgrade` raises if a call of a client fails, replicas differ, or a window is wrong."""
 
-    def __init__(self, folder: Path, old_python: str, first_python: str) -> None:
-        """The cluster begins with the release of `first_python`, which precedes the old one."""
+    def __init__(self, folder: Path, pythons: Sequence[str]) -> None:
+        """`pythons` are those of consecutive releases. The cluster begins with the first, and rolls
+        through the others. The last is the previous release."""
         super().__init__(folder, nodes=3, seed=1)
         self.typescript = TypescriptRun(folder, nodes=0, seed=1)
         self.typescript.machines, self.typescript._stop = self.machines, self._stop
@@ -34,7 +36,7 @@ class UpgradeRun(ClientRun):
         """The number of probes under the `old` and the `new` rules."""
         self.answers = Counter[str]()
         """The number of streamed answers, by the release and the way of their client."""
-        self._folder, self._old, self._first = folder, old_python, first_python
+        self._folder, self._pythons, self._old = folder, pythons, pythons[-1]
         self._past_windows: dict[tuple[str, int], Any] = {}
         self._finalized = asyncio.Event()
 
@@ -42,12 +44,13 @@ class UpgradeRun(ClientRun):
         urls = [machine.url for machine in self.machines]
         async with self._running() as clients, AsyncStore(urls) as store:
             for machine in self.machines:
-                machine.python = self._first
+                machine.python = self._pythons[0]
                 await machine.start()
             await self._settled()
             chats = [self._hold_long_chats(store, kind) for kind in KINDS]
             clients += map(asyncio.create_task, chats)
-            await self._roll_to_old()
+            for python in self._pythons[1:]:
+                await self._roll_to(python)
 
             # The clients' streams and turns need the previous release.
             loads = [*map(self._client, range(CLIENTS)), self.typescript._client(0)]
@@ -62,13 +65,13 @@ class UpgradeRun(ClientRun):
         self.report.violations += self.typescript.report.violations
         return self.report
 
-    async def _roll_to_old(self) -> None:
+    async def _roll_to(self, python: str) -> None:
         for machine in self.machines:
             await machine.stop()
-            machine.python = self._old
+            machine.python = python
             await machine.start(self._someone_else(machine).peer)
             await self._settled()
-        await self._raise_level(self._old)
+        await self._raise_level(python)
 
     async def _raise_level(self, python: str) -> None:
         await self._command(python, "cluster", "finalize")

@@ -11,9 +11,18 @@ from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
-COMMITS = {"0.2": "802e0222", "0.3": "c4bf7215", "0.4": "bd5bd744", "0.5": "ef1784ac"}
-OLDEST, PREVIOUS = "0.4", "0.5"
+COMMITS = {
+    "0.2": "802e0222",
+    "0.3": "c4bf7215",
+    "0.4": "bd5bd744",
+    "0.5": "ef1784ac",
+    "0.6": "dd520e89",
+}
+OLDEST, PREVIOUS = "0.4", "0.6"
 """The oldest release whose volumes open, and the one from which a cluster rolls without a stop."""
+
+OPENED = tuple(release for release in COMMITS if release >= OLDEST)
+"""The releases whose volumes open, the oldest first."""
 
 
 def source_of(release: str) -> Path:

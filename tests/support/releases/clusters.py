@@ -81,6 +81,10 @@ class ReleaseCluster:
     def finalize(self, level: int, program: Program = ()) -> None:
         """Finalize the upgrade, and wait until the first node is at `level`."""
         run_release(program, "cluster", "finalize", "--url", self.nodes[0].url)
+        self.wait_for_level(level)
+
+    def wait_for_level(self, level: int) -> None:
+        """Wait until the first node is at this feature level."""
         wait_until(lambda: self.level() == level, f"feature level {level}")
 
     def differing_shards(self) -> list[int]:

@@ -16,7 +16,7 @@ if __name__ == "__main__":
 
 from support.contexts.planted import Mutant, plant
 
-LEVEL = 7
+LEVEL = 8
 """The feature level of the next version."""
 
 MEMBER = "written_as"

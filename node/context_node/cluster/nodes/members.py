@@ -245,12 +245,15 @@ class Members:
             raise RuntimeError(f"This node {unfinalized_cluster(level)}.")
 
     def release_error(self, peer: PeerIdentity) -> str:
-        """Return why `peer` may be too old to run with this node, or an empty string. Both nodes
-        log the text, and the handshake carries at most 255 characters."""
-        # Releases 0.4 and 0.5 look alike in a handshake, so the cluster's level vouches for them.
+        """Return why this node must not run with `peer`, or an empty string. Both nodes log the
+        text, and the handshake carries at most 255 characters."""
+        if peer.revision < PREVIOUS_REVISION:
+            return f"these nodes' releases cannot share a cluster. {_SKIPPING}"
         level = self.level()
-        if (peer.revision or level) >= PREVIOUS_REVISION:
+        if peer.revision > PREVIOUS_REVISION or level >= PREVIOUS_REVISION:
             return ""
+        # Until its own upgrade is finalized, the previous release runs with the one before it, and
+        # would pass this node's entries on to nodes that misread them.
         if level < OLDEST_REVISION:
             return "the newer of these nodes has not learned the cluster's feature level yet"
         return f"these nodes' releases cannot share a cluster at feature level {level}. {_SKIPPING}"

@@ -38,12 +38,12 @@ from context_node.storage.errors import StorageFailed
 from context_node.storage.log.log_store import LogStore
 from context_node.storage.log.metadata import LogNotes
 from context_node.storage.log.records import RecoveredShard
-from context_windows.compaction.revisions import PREVIOUS_REVISION
+from context_windows.compaction.revisions import OLDEST_REVISION, PREVIOUS_REVISION
 
 logger = logging.getLogger("contextstore.cluster")
 
 LEVEL_POLL_S = 0.5
-"""How often a node asks for the feature level, while that is too low to connect to older nodes."""
+"""How often a node checks the feature level, while that is below the previous release's."""
 
 
 class StoreRemoved(RuntimeError):
@@ -254,24 +254,46 @@ class Membership:
         self.members.hear_level(level, is_current=True)
         return level
 
-    async def run_level_poll(self) -> None:
-        """Ask the members that are not connected for the feature level, until it admits the nodes
-        of the previous release. Until then this node refuses their connections, so it would not
-        hear that the cluster has been finalized."""
-        store = self.connections.transport.identity.store
+    async def run_level_catch_up(self) -> None:
+        """Get the feature level up to that of the previous release, and then return.
+
+        Below that level, this node refuses the nodes of that release. Either they finalize their
+        own upgrade, or a majority runs this release and raises the level.
+        """
         while self.members.level() < PREVIOUS_REVISION:
             await asyncio.sleep(LEVEL_POLL_S)
-            peers = [
-                self.members.peer_address(node)
-                for node in self.members.others()
-                if not self.connections.is_connected(node.number)
-            ]
-            if not peers:
-                continue
-            request = rpc.feature_level.encode()
-            for response in await self.connections.ask_once(store, peers, request):
-                with suppress(ApiError):
-                    self.members.hear_level(rpc.feature_level.decode_response(response))
+            await self._adopt_previous_level()
+            await self._ask_level_of_unconnected()
+
+    async def _adopt_previous_level(self) -> None:
+        """As the system group's leader, raise the level once every member supports that.
+
+        This release uses the previous one's rules and features at any level. The level must say so,
+        or after a rollback that release would turn them off, and admit still older nodes (B5).
+        """
+        system = self.store.shards.held(SYSTEM_SHARD)
+        if system is None or not system.leads:
+            return
+        state = system.machine.cluster
+        if not OLDEST_REVISION <= state.level < PREVIOUS_REVISION:
+            return
+        if all(node.revision >= PREVIOUS_REVISION for node in state.members):
+            with suppress(ApiError):  # The next round tries again.
+                await self._change_cluster(RaiseLevel(0, 0, PREVIOUS_REVISION))
+
+    async def _ask_level_of_unconnected(self) -> None:
+        """Ask the members that this node refuses, because their reports do not reach it."""
+        peers = [
+            self.members.peer_address(node)
+            for node in self.members.others()
+            if not self.connections.is_connected(node.number)
+        ]
+        if not peers:
+            return
+        store = self.connections.transport.identity.store
+        for response in await self.connections.ask_once(store, peers, rpc.feature_level.encode()):
+            with suppress(ApiError):
+                self.members.hear_level(rpc.feature_level.decode_response(response))
 
     # --- calls of other nodes -----------------------------------------------------------------
 

@@ -863,7 +863,7 @@ def decode_command(data: bytes) -> Command:
     return _decoder.decode(data)
 
 
-NEWEST: Final = 6
+NEWEST: Final = 7
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 
