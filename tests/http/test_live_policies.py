@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from context_node.service import policies
-from context_node.state.shard.commands import NEWEST
+from context_node.state.shard.commands import DeletePolicyCommand
 from support.nodes.in_process import Served, served
 
 TEXTS = [f"Message {number}: " + "word " * 500 for number in range(40)]
@@ -83,12 +83,16 @@ async def test_older_chats_follow_a_new_default_policy(tmp_path: Path) -> None:
         assert "new default policy 'support'" in refused.json["message"]
 
 
-@pytest.mark.parametrize("is_finalized", [True, False])
+@pytest.mark.parametrize("withdraws", [True, False])
 async def test_a_deleted_default_leaves_the_chats_that_did_not_name_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_finalized: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, withdraws: bool
 ) -> None:
-    if not is_finalized:
-        monkeypatch.setattr(policies, "WITHDRAWAL_LEVEL", NEWEST + 1)
+    if not withdraws:  # As in the log of a release before 0.6.
+        monkeypatch.setattr(
+            policies,
+            "DeletePolicyCommand",
+            lambda at_ms, name, withdraws: DeletePolicyCommand(at_ms, name),
+        )
     async with served(tmp_path, shards=1, retention="1d") as one:
         await one.chat("older", "Hello")
         await set_policy(one, token_budget=900, instructions="Wrong.", retention="9d", default=True)
@@ -99,7 +103,7 @@ async def test_a_deleted_default_leaves_the_chats_that_did_not_name_it(
         one.clock.now_ms += 1
         await one.ask("DELETE", "/policies/support")
 
-        expected = (None, 8_192) if is_finalized else ("Wrong.", 900)
+        expected = (None, 8_192) if withdraws else ("Wrong.", 900)
         for asks in False, True:
             for chat in "older", "newer":
                 got = await window(one, chat, asks=asks)

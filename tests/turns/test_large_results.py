@@ -11,8 +11,6 @@ from uuid import uuid4
 import httpx
 import pytest
 
-from context_node.http.handlers import appends
-from context_node.state.shard.commands import NEWEST
 from context_windows.formats import FORMATS
 from formats import validators
 from support.media import b64, png
@@ -398,16 +396,3 @@ def test_an_export_and_a_backup_have_the_files(tmp_path: Path, way: str):
         assert turn.results() == before
         for result, part in zip(results, before, strict=True):
             assert part["output"] == result or turn.has_file(result)
-
-
-async def test_no_file_is_made_before_the_upgrade_is_finalized(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setattr(appends, "WHOLE_RESULTS_LEVEL", NEWEST + 1)
-    async with served(tmp_path, shards=1) as one:
-        await one.ask("POST", "/contexts/c/turns?create=true", {"message": QUESTION, "token": "t"})
-        body = {"messages": [ui_message(ui_part(output=LOG * 6))]}
-
-        response = await one.api.call("POST", "/v1/contexts/c/turns/t/messages", body)
-
-    assert response.status == 413

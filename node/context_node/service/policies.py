@@ -24,7 +24,6 @@ from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shards import SYSTEM_SHARD, NotShardLeader
 from context_node.jobs.summaries.calls import HttpCalls, RunError
 from context_node.jobs.summaries.replacements import decode_secret
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.preparation import count_preamble, counted_copy
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.write_locks import WriteLocks
@@ -41,7 +40,6 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import TOKEN_BUDGET_MAX, PolicyChoice, PutPolicy
 from context_node.state.api.views import NamedPolicyView, shown_setting
 from context_node.state.shard.commands import (
-    WITHDRAWAL_LEVEL,
     Defaults,
     DeletePolicyCommand,
     PolicyRecord,
@@ -77,7 +75,6 @@ class NamedPolicies(Operations):
 
     defaults: Defaults
     compactor_keys_dir: Path | None
-    feature_level: FeatureLevel
     _growing: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Serializes writes of policies, so that two concurrent writes cannot together exceed the size
     limit for all policies."""
@@ -135,9 +132,8 @@ class NamedPolicies(Operations):
     async def delete_policy(self, name: str) -> None:
         """Delete a policy. Contexts that name it keep it, but no other context can choose it.
         Raises `OutcomeUnknown` if the deletion was stored but has not reached every shard."""
-        withdraws = await self.feature_level.has(WITHDRAWAL_LEVEL)
         system = self.shards.replica(SYSTEM_SHARD)
-        accepted(await system.propose(DeletePolicyCommand(self.now_ms(), name, withdraws)))
+        accepted(await system.propose(DeletePolicyCommand(self.now_ms(), name, withdraws=True)))
         await self._copy_stored(system.machine.policies[name].record)
 
     @read(On.SYSTEM_REPLICA)

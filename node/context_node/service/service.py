@@ -167,10 +167,7 @@ class Service:
         )
         self.previews = Previews(**common, settings=settings, loader=loader, preparer=preparer)
         self.policies = NamedPolicies(
-            **common,
-            defaults=defaults,
-            compactor_keys_dir=compactor_keys_dir,
-            feature_level=feature_level,
+            **common, defaults=defaults, compactor_keys_dir=compactor_keys_dir
         )
         self.windows = WindowReads(
             **common,
@@ -292,7 +289,7 @@ class Service:
         self.audit = Audit(**common)
         self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)
-        self.loads = Loads(**common, feature_level=feature_level)
+        self.loads = Loads(**common)
         self.leftovers = Leftovers(bucket, cluster_id, lambda: self.backups.shard_origin(0))
         self.backups: Backups = Backups(
             **common,

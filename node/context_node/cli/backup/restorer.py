@@ -36,7 +36,7 @@ from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
-from context_node.state.shard.loads import RECOVERY_LEVEL, ClusterRestore, LoadPart
+from context_node.state.shard.loads import ClusterRestore, LoadPart
 from contextstore import AsyncStore
 
 PARTS_AT_ONCE = 8
@@ -91,7 +91,7 @@ async def restore_backup(
             f" {level}. Upgrade all its nodes, and run `contextstore cluster finalize` first."
         )
     known = await _erasures(client, destination, archive) if repeats_erasures else KnownErasures()
-    extension = _extension(archive, manifest, known, level) if archive and extends else None
+    extension = _extension(archive, manifest, known) if archive and extends else None
     try:
         check_can_restore(found, backup)
     except Unprocessable as error:
@@ -170,16 +170,11 @@ async def _choose(destination: Destination, name: str | None, found: ClusterRest
 
 
 def _extension(
-    archive: ArchiveReader, manifest: Manifest, known: KnownErasures, level: int
+    archive: ArchiveReader, manifest: Manifest, known: KnownErasures
 ) -> Extension | None:
     if manifest.cluster_id not in archive.cluster_ids:
         _say("Warning: the archive is not that of the backup's cluster, so it adds nothing.")
         return None
-    if level < RECOVERY_LEVEL:
-        raise BackupRefused(
-            "To go on with the archive, upgrade all nodes and run `contextstore cluster finalize`"
-            " first. Or add --without-archive."
-        )
     return Extension(archive, manifest, known)
 
 

@@ -77,10 +77,6 @@ REFERENCED_FILES_MAX = 4
 """Limits the total size of the files that one request attaches by linking to earlier uploads. The
 limit is this number times the maximum size of one file."""
 
-WHOLE_RESULTS_LEVEL = 6
-"""The feature level from which large results are kept as files. A node of release 0.5 would count
-such a file's tokens, and put it into windows."""
-
 _WHOLE_RESULTS = b'"%b"' % WHOLE_RESULTS.encode()
 _NO_UPLOAD = nullcontext()
 _APPEND = msgspec.json.Decoder(AppendBody)
@@ -264,8 +260,6 @@ async def with_results_that_fit[T](
         try:
             return await handle(await upload.checked(call.service, context_id))
         except (TooLarge, parsing.TooManyContainers) as error:
-            if not await call.service.feature_level.has(WHOLE_RESULTS_LEVEL):
-                raise
             kind, text, details = type(error), error.message, error.details
         del upload  # Neither it nor the error's traceback may keep the files of this attempt.
         upload = await whole.with_cut_results(plans)

@@ -68,8 +68,7 @@ from context_node.state.api.requests import (
 )
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
-from context_node.state.shard.approvals import TOOLS_LEVEL
-from context_node.state.shard.members import MEMBER, MEMBERS_LEVEL, role_of, with_owner
+from context_node.state.shard.members import MEMBER, role_of, with_owner
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -163,7 +162,6 @@ async def change_chat_members(call: Call, context_id: str, body: ChatMembersBody
 
     A context that has had members shares nothing with profiles and other contexts. The messages of
     a removed member stay."""
-    await call.service.feature_level.require(MEMBERS_LEVEL, "Members")
     known = (await call.service.reads.get_context(context_id)).metadata
     patch = {f"{MEMBER}{user}": False for user in body.remove if f"{MEMBER}{user}" in known}
     patch |= {f"{MEMBER}{user}": True for user in body.add if role_of(known, str(user)) != "owner"}
@@ -193,8 +191,6 @@ async def list_contexts(call: Call, query: ListQuery, filters: dict[str, str]) -
     if not {*states} <= {*get_args(TurnState)}:
         known = ", ".join(get_args(TurnState))
         raise InvalidRequest(f"turn takes one or more of {known}, with commas.", field="turn")
-    if query.user is not None:  # A node of 0.5 would list everybody's.
-        await call.service.feature_level.require(MEMBERS_LEVEL, "Lists by user")
     given: dict[str, Any] = msgspec.structs.asdict(query) | {"prefix": prefix, "turn": states}
     operation = ListContexts(**given, metadata=filters)
     views, next_cursor = await call.service.lists.list_contexts(operation)
@@ -282,9 +278,7 @@ async def _withheld(call: Call, view: ContextView, body: ContextBody) -> Context
 async def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
     if body.metadata is not None:
         check_metadata(body.metadata, "metadata", call.limits.metadata_bytes_max)
-    if body.needs_approval is not None:
-        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
-    elif body.may_need_approval:
+    if body.needs_approval is None and body.may_need_approval:
         raise InvalidRequest("Give needs_approval too, or an empty list.", field="needs_approval")
     return msgspec.structs.replace(
         _settings(call, body),

@@ -42,9 +42,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import Begin, PageRequest, TurnResult, Withdrawing, Write
-from context_node.state.shard.approvals import TOOLS_LEVEL
-from context_node.state.shard.members import MEMBERS_LEVEL, member_fields
-from context_node.state.shard.prompts import REQUESTS_LEVEL
+from context_node.state.shard.members import member_fields
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -86,12 +84,6 @@ async def _begin_turn(
     page = None
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
-    if body.needs_approval or body.may_need_approval:  # A leader of 0.5 would ignore these.
-        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
-    if body.name:
-        await call.service.feature_level.require(MEMBERS_LEVEL, "Names of senders")
-    if body.passages:
-        await call.service.feature_level.require(REQUESTS_LEVEL, "Passages")
     body = await _with_stored_names(call, context_id, body)
     request = replace(_begin(call, context_id, query, body, upload), page=page)
     read = None if body.window is None else window_read(call, body.window)
@@ -159,14 +151,8 @@ async def _write_turn(
         raise InvalidRequest("Send passages alone, or with window.", field="passages")
     if body.refusal is not None and body.ending != "failed" and (does_more or body.ending):
         raise InvalidRequest("refusal needs window, or the ending failed.", field="refusal")
-    if body.passages is not None or body.withdraw:
-        await call.service.feature_level.require(REQUESTS_LEVEL, "Passages and withdrawals")
     if body.may_need_approval and not body.pause:
         raise InvalidRequest("may_need_approval needs pause.", field="may_need_approval")
-    if body.running or body.may_need_approval:
-        await call.service.feature_level.require(TOOLS_LEVEL, "Stored approvals")
-    if body.ending == "step_limit":
-        await call.service.feature_level.require(TOOLS_LEVEL, "Endings at the limit on steps")
     if body.window_version is not None:
         version = body.window_version
         messages = [
@@ -193,7 +179,6 @@ async def withdraw_answer(call: Call, context_id: str, body: WithdrawBody) -> Wi
     again. Its tool calls stay in the window with their results. It is safe to send this again.
     """
     service, name = call.service, body.message
-    await service.feature_level.require(REQUESTS_LEVEL, "Withdrawals")
     if isinstance(name, str):
         name = await shown_seq(service.reads, context_id, name)
     how = Withdrawing(body.reason, body.question)

@@ -27,7 +27,6 @@ from context_node.state.api.requests import (
     Usage,
 )
 from context_node.state.api.views import ContextView, WindowJson
-from context_node.state.shard.prompts import REQUESTS_LEVEL
 from context_windows.formats.reading.usage import input_tokens, is_summed
 from context_windows.messages.shapes import FormatError
 
@@ -52,10 +51,8 @@ async def get_window(call: Call, context_id: str, query: WindowQuery) -> web.Res
     Send the last `ETag` as `If-None-Match` to get 304 if the window is unchanged. A client that has
     cached an earlier window can use the `base` parameter to receive only what has changed.
     """
-    if query.for_seq is not None:
-        await call.service.feature_level.require(REQUESTS_LEVEL, "Stored requests")
-        if call.user is not None:
-            await require_own(call, context_id, query.for_seq)
+    if query.for_seq is not None and call.user is not None:
+        await require_own(call, context_id, query.for_seq)
     window = await call.service.windows.window(context_id, _read(call, query))
     return await _window_response(call, context_id, query, window)
 

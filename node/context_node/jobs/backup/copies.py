@@ -103,18 +103,16 @@ def chunks(digest: bytes, start: int, data: bytes) -> RowBatch:
     return RowBatch(chunks=split_chunks(digest, start, data))
 
 
-def as_loaded(end: ContextEnd, incarnation: int, marks_copies: bool = True) -> ContextEnd:
+def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
     """Prepare a copied or restored context for storage as a new context that is not yet archived.
 
     `end` is the last record of the transfer, with the context's settings and window. `incarnation`
-    is a number that tells the new context apart from deleted ones with the same id. Without
-    `marks_copies`, the record has no field that nodes of 0.5 lack.
+    is a number that tells the new context apart from deleted ones with the same id.
     """
     meta, window = read_record(end.record)
     meta.incarnation = incarnation
     if meta.turn is not None:
-        copy = meta.turn.as_copy()
-        meta.turn = copy if marks_copies else replace(copy, is_copy=False)
+        meta.turn = meta.turn.as_copy()
     meta.rows.file_bytes = sum(file.size_bytes for file in dict(end.files).values())
     meta.rows.file_changes = max(meta.rows.file_changes, len(end.files))
     meta.archive = ArchivePosition()  # No archive of this cluster has the context yet.

@@ -85,7 +85,7 @@ lost although the append succeeded.
 """
 
 _NOT_APPENDED = Appended(first_seq=0, last_seq=0, version=0, token_estimate=0)
-"""Stands in a turn's `Stepped`, where nobody reads it. A node of 0.5 could not decode None."""
+"""Stands in a turn's `Stepped`, where nobody reads it. A node of 0.6 could not decode None."""
 
 
 class Stepped(msgspec.Struct, frozen=True, array_like=True):

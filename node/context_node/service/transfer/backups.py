@@ -53,7 +53,6 @@ from context_node.state.shard.commands import PolicyRecord, RestorePolicies
 from context_node.state.shard.context import read_meta
 from context_node.state.shard.loads import (
     CANCELLED,
-    RECOVERY_LEVEL,
     BeginRestore,
     ClusterRestore,
     Completion,
@@ -323,7 +322,6 @@ class Backups(Operations):
         Raises `Unprocessable` if the data is invalid, the restore has not begun, or the history
         does not go on from that of the backup.
         """
-        await self.feature_level.require(RECOVERY_LEVEL, "Restores from a backup and the archive")
         replica = await stored_replica(self.shards, shard_for(context_id, self.shards.count))
         if not is_restoring(replica.machine.restore, restore_of(part.name)):
             return

@@ -31,14 +31,12 @@ from context_node.jobs.backup.row_checks import (
     parse_record,
     read_message,
 )
-from context_node.service.feature_level import FeatureLevel
 from context_node.service.lookups import find_view, stored_replica
 from context_node.service.preparation import count_policy, count_preamble
 from context_node.service.routing import On, Operations, write
 from context_node.state.api.errors import Stale, Unprocessable, accepted
 from context_node.state.api.views import ContextView
 from context_node.state.apply.loads import INTERRUPTED, exists, waiting_load
-from context_node.state.shard.approvals import TOOLS_LEVEL
 from context_node.state.shard.audit import NO_ACTOR, Actor
 from context_node.state.shard.commands import FinishLoad, KeyUse, StoredMessage
 from context_node.state.shard.context import (
@@ -86,9 +84,7 @@ class _LoadChecker:
     """Validates one part of the data that a shard receives when contexts are restored or a chat is
     copied. All earlier parts must already be in the shard's database."""
 
-    def __init__(
-        self, replica: Replica, shards: int, load: Upload, feature_level: FeatureLevel
-    ) -> None:
+    def __init__(self, replica: Replica, shards: int, load: Upload) -> None:
         self.clock_ms = 0
         """The latest modification time (Unix ms) of the contexts being copied into the shard. Later
         writes to the shard must not get an earlier timestamp."""
@@ -100,7 +96,6 @@ class _LoadChecker:
         self._replica = replica
         self._store = replica.store
         self._shards = shards
-        self._feature_level = feature_level
         self._load = replace(load, chunks=dict(load.chunks))
         """How many messages and file chunks have arrived so far for the context that is being
         restored or copied. The next batch must continue exactly there."""
@@ -188,8 +183,7 @@ class _LoadChecker:
         self.clock_ms = max(self.clock_ms, meta.updated_at_ms)
         self.configs.add(meta.config)
         self._load, self._batches = Upload(self._load.context_id), []
-        marks_copies = meta.turn is not None and await self._feature_level.has(TOOLS_LEVEL)
-        return as_loaded(end, self._replica.machine.restore.incarnation_base, marks_copies)
+        return as_loaded(end, self._replica.machine.restore.incarnation_base)
 
     async def _check_files(self, end: ContextEnd) -> None:
         """Check the attached files of a context that is being restored or copied. Each must be
@@ -253,8 +247,6 @@ class Loads(Operations):
     `Stale` if the transfer has been aborted.
     """
 
-    feature_level: FeatureLevel
-
     @write(On.SHARD_LEADER)
     async def restore_context(
         self, context_id: str, part: LoadPart, completion: Completion | None, actor: Actor
@@ -305,7 +297,7 @@ class Loads(Operations):
             return
         if load.context_id and any(batch.end for batch in part.batches):
             raise Unprocessable("Only a backup has records among its rows.")
-        checker = _LoadChecker(replica, self.shards.count, load, self.feature_level)
+        checker = _LoadChecker(replica, self.shards.count, load)
         try:
             part = replace(part, batches=await checker.check(part.batches))
         except Unprocessable:
@@ -343,7 +335,7 @@ class Loads(Operations):
         if completion.end.id != context_id:
             raise Unprocessable("The record belongs to another context.")
         check_patched(completion.patched)
-        checker = _LoadChecker(replica, self.shards.count, load, self.feature_level)
+        checker = _LoadChecker(replica, self.shards.count, load)
         try:
             (batch,) = await checker.check([RowBatch(end=completion.end)])
         except Unprocessable:

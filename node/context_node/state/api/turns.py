@@ -131,9 +131,8 @@ class Begin(msgspec.Struct, frozen=True):
     """The first form of the draft, or the next form of an open answer that is to go on."""
     stops_running: bool = False
     """Whether to stop a running turn, instead of waiting for its end."""
-    retry: bool | None = None
-    """Whether a broken answer may be tried again. False only waits. A node of 0.5 forwards None
-    for True."""
+    retry: bool = True
+    """Whether a broken answer may be tried again. False only waits."""
     holds_calls: bool = False
     """Whether the writer asks before it runs a call, with `Write.start`."""
     decisions: Sequence[Decision] = ()

@@ -4,10 +4,6 @@ from typing import Final
 
 import msgspec
 
-TOOLS_LEVEL: Final = 6
-"""The feature level from which a context remembers this. From then on, a turn's record also has
-`guarded`, `dropped` and `is_copy`, and a turn can end as `step_limit`."""
-
 NAMES_MAX: Final = 1_000
 
 

@@ -597,9 +597,6 @@ class FinishLoad(ContextWrite, frozen=True, tag="load-end/1"):
     window. Used only to report what was left out."""
 
 
-WITHDRAWAL_LEVEL: Final = 6
-
-
 class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     """A named policy, in the form that is stored and sent through the Raft log. `config` holds its
     strategy's options as JSON."""
@@ -630,7 +627,7 @@ class PolicyRecord(msgspec.Struct, frozen=True, array_like=True, weakref=True):
     never happened."""
     is_withdrawn: bool = False
     """Whether this deleted policy has left the contexts that followed it as the default. They keep
-    one that was deleted below feature level `WITHDRAWAL_LEVEL`."""
+    one that was deleted below feature level 6."""
 
     @property
     def size_bytes(self) -> int:
@@ -652,6 +649,7 @@ class DeletePolicyCommand(msgspec.Struct, frozen=True, array_like=True, tag="pol
     at_ms: int
     name: str
     withdraws: bool = False
+    """False only in entries from below feature level 6. See `PolicyRecord.is_withdrawn`."""
 
 
 class CopyPolicy(msgspec.Struct, frozen=True, array_like=True, tag="policy-copy/1"):

@@ -5,8 +5,6 @@ The data goes through the Raft log in numbered parts, each applied once. Clients
 context until all of it has arrived. If the copy is abandoned, its data is deleted later.
 """
 
-from typing import Final
-
 import msgspec
 
 from context_node.state.api.patched_metadata import PatchedRow, row_bytes
@@ -173,10 +171,6 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
         """The incarnation of the contexts that the restore has taken from the archive. No other
         context has it, because the entry with the index 1 creates none."""
         return self.incarnation_base + 1
-
-
-RECOVERY_LEVEL: Final = 6
-"""The feature level from which the restore of a backup can go on with contexts from the archive."""
 
 
 def name_within(backup: str, name: str) -> str:

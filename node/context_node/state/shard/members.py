@@ -5,9 +5,6 @@ from typing import Any, Final
 
 from context_node.state.api.views import Role
 
-MEMBERS_LEVEL: Final = 6
-"""The feature level from which a chat can have members, and a turn knows who has asked."""
-
 OWNER, VISIBILITY = "user", "visibility"
 
 MEMBER: Final = "~member:"

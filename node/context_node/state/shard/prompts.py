@@ -32,6 +32,3 @@ class PromptChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 VERSIONS_PER_COMMAND_MAX = 3
 """A switch of the branch, the messages, and the draft."""
-
-REQUESTS_LEVEL = 6
-"""The feature level from which a turn keeps its requests, takes passages and handles refusals."""
