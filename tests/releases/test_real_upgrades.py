@@ -252,6 +252,18 @@ def test_b5_a_cluster_at_the_level_of_0_5_gets_the_features_of_0_6_and_never_goe
             assert_cannot_go_back(cluster, node, "0.5")
 
 
+def test_b6_a_new_node_does_not_join_a_cluster_that_cannot_encrypt(tmp_path: Path) -> None:
+    with release_cluster(tmp_path) as cluster:
+        old, new, _ = cluster.nodes
+        old.program = program_of("0.5")
+        old.start()
+
+        cluster.begin(new)
+
+        wait_until(lambda: ADVICE[0] in "".join(new.process.errors), "the advice")
+        assert len(send(f"{old.url}/v1/cluster")["nodes"]) == 1
+
+
 def assert_cannot_go_back(cluster: ReleaseCluster, node: PlainNode, release: str) -> None:
     assert cluster.begin(node, program_of(release)).process.wait_end() == 2
     assert "Start that release or a later one" in "".join(node.process.errors)

@@ -89,16 +89,15 @@ def test_an_oversized_frame_closes_the_connection(run: Run) -> None:
     run(check)
 
 
-@pytest.mark.parametrize("is_encrypted", [True, False])
-def test_frames_are_read_from_pieces_of_any_size(is_encrypted: bool) -> None:
-    writer = FrameWriter(bytes(32), is_encrypted=is_encrypted)
+def test_frames_are_read_from_pieces_of_any_size() -> None:
+    writer = FrameWriter(bytes(32))
     said: list[list[Item]] = [
         [(Kind.MESSAGE, 0, b"")],
         [(Kind.REQUEST, 1 << 63, b"abc"), (Kind.PONG, 0, bytes(300))],
     ]
     wire = b"".join(map(writer.frame, said))
     for step in (1, 2, 21, 22, 400):
-        reader = FrameReader(bytes(32), 300, is_encrypted=is_encrypted)
+        reader = FrameReader(bytes(32), 300)
         got = [
             item for at in range(0, len(wire), step) for item in reader.feed(wire[at : at + step])
         ]

@@ -297,10 +297,8 @@ class PeerConnection(asyncio.Protocol):
         if session is None:
             return b""
         self.peer = session.peer
-        self._reader = FrameReader(
-            session.receive_key, self._limits.frame_bytes_max, is_encrypted=session.is_encrypted
-        )
-        self._writer = FrameWriter(session.send_key, is_encrypted=session.is_encrypted)
+        self._reader = FrameReader(session.receive_key, self._limits.frame_bytes_max)
+        self._writer = FrameWriter(session.send_key)
         self._wait_a_tick()
         self.settled.set_result(None)
         return session.rest

@@ -9,8 +9,7 @@ holding several small items or one large one. A frame consists of:
 - a message authentication code (MAC) of 16 bytes.
 
 Each direction of a connection has its own key. The nonce is a frame counter, so frames cannot be
-forged, repeated, dropped or reordered unnoticed. Nothing is delivered after an invalid frame. A
-node of 0.5 cannot decrypt, so its frames have the MAC first, and then the plain body.
+forged, repeated, dropped or reordered unnoticed. Nothing is delivered after an invalid frame.
 
 A very large item is split into parts over several frames, so that hashing it does not block the
 event loop. Its kind and request number are sent in the frame of the last part.
@@ -19,12 +18,10 @@ Urgent items are sent before bulk items. Items of the same priority keep their o
 """
 
 import asyncio
-import hmac
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
-from hashlib import blake2b
 from itertools import count
 
 import msgspec
@@ -162,7 +159,7 @@ class FrameCipher:
     def seal(self, body: bytes) -> bytes:
         return self._cipher.encrypt(next(self._nonces), body, None)
 
-    def unseal(self, sealed: memoryview) -> bytes | memoryview:
+    def unseal(self, sealed: memoryview) -> bytes:
         """Return a frame's body, or raise `BadFrame`."""
         try:
             return self._cipher.decrypt(next(self._nonces), sealed, None)
@@ -170,35 +167,11 @@ class FrameCipher:
             raise BadFrame("wrong MAC") from None
 
 
-class FrameMac:
-    """Takes the place of `FrameCipher` towards a node of 0.5, and only authenticates."""
+class FrameWriter:
+    """Packs outgoing messages into encrypted frames for the wire."""
 
     def __init__(self, key: bytes) -> None:
-        self._keyed = blake2b(key=key, digest_size=16)
-        self._count = 0
-
-    def seal(self, body: bytes) -> bytes:
-        return self._next(body) + body
-
-    def unseal(self, sealed: memoryview) -> bytes | memoryview:
-        mac, body = sealed[:16], sealed[16:]
-        if not hmac.compare_digest(self._next(body), mac):
-            raise BadFrame("wrong MAC")
-        return body
-
-    def _next(self, body: bytes | memoryview) -> bytes:
-        mac = self._keyed.copy()
-        mac.update(self._count.to_bytes(8, "little"))
-        mac.update(body)
-        self._count += 1
-        return mac.digest()
-
-
-class FrameWriter:
-    """Packs outgoing messages into authenticated frames for the wire."""
-
-    def __init__(self, key: bytes, *, is_encrypted: bool = True) -> None:
-        self._cipher = FrameCipher(key) if is_encrypted else FrameMac(key)
+        self._cipher = FrameCipher(key)
 
     def frame(self, items: list[Item]) -> bytes:
         """Encode a batch of messages for the wire."""
@@ -210,8 +183,8 @@ class FrameReader:
     """Splits the bytes from a peer into frames, checks their authenticity, and decodes the messages
     in them."""
 
-    def __init__(self, key: bytes, payload_bytes_max: int, *, is_encrypted: bool = True) -> None:
-        self._cipher = FrameCipher(key) if is_encrypted else FrameMac(key)
+    def __init__(self, key: bytes, payload_bytes_max: int) -> None:
+        self._cipher = FrameCipher(key)
         self._payload_bytes_max = payload_bytes_max
         # The items before the last one of a frame are smaller than this, with their headers.
         self._length_max = payload_bytes_max + 2 * WRITE_HIGH_BYTES

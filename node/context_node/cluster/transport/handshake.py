@@ -11,8 +11,8 @@ the same way. A peer that does not know the secret is told nothing but "refused"
 While the secret is being rotated, the listener accepts both the old and the new one, and uses
 whichever the dialer chose.
 
-The later traffic is encrypted if both nodes say that they can. The handshake is not, so without TLS
-an eavesdropper can read the nodes' names and ids.
+The later traffic is encrypted. The handshake is not, so without TLS an eavesdropper can read the
+nodes' names and ids.
 """
 
 import hmac
@@ -87,7 +87,6 @@ class Session:
     send_key: bytes
     receive_key: bytes
     rest: bytes
-    is_encrypted: bool
 
 
 class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
@@ -103,7 +102,8 @@ class _Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     # node will do, and in the listener's hello.
     expects: _Name
     revision: int = 0
-    encrypts: bool = False  # Releases up to 0.5 neither send nor read it.
+    # Always sent as true, or a node of 0.6 would not encrypt. Releases up to 0.5 do not send it.
+    encrypts: bool = False
 
 
 class _Proof(msgspec.Struct, frozen=True, array_like=True, tag="proof"):
@@ -133,7 +133,7 @@ class Handshake:
         roots: A key for each secret that this side accepts. The connecting side passes just one.
         nonce: Fresh random bytes.
         expects: None on the listening side. On the connecting side, the UUID of the other node's
-            data directory, or an empty string to accept any node, of any release.
+            data directory, or an empty string to accept any node that encrypts its frames.
         release_error: Returns why the other node's release is refused, or an empty string.
     """
 
@@ -153,7 +153,6 @@ class Handshake:
         self._nonce = nonce
         self._expects = expects
         self._peer: PeerIdentity | None = None
-        self._peer_encrypts = False
         self._transcript = b""
         self._buffer = bytearray()
         self.session: Session | None = None
@@ -179,10 +178,11 @@ class Handshake:
         if not isinstance(body, _Hello):
             raise self._rejection("a hello was expected")
         self._peer = PeerIdentity(body.cluster_id, body.node, body.store, body.name, body.revision)
-        self._peer_encrypts = body.encrypts
         if self._me.cluster_id and body.cluster_id and self._me.cluster_id != body.cluster_id:
             raise self._rejection("these nodes belong to different clusters")
-        if self._expects != "" and (error := self._release_error(self._peer)):
+        # A node that asks whoever is at an address needs only to be able to read the response.
+        takes_any_release = self._expects == "" and body.encrypts
+        if not takes_any_release and (error := self._release_error(self._peer)):
             raise self._rejection(error)
         if self._expects is None:
             if body.expects and body.expects != self._me.store:
@@ -209,7 +209,7 @@ class Handshake:
         keys = (
             (from_listener, from_dialer) if self._expects is None else (from_dialer, from_listener)
         )
-        self.session = Session(self._peer, *keys, bytes(self._buffer), self._peer_encrypts)
+        self.session = Session(self._peer, *keys, bytes(self._buffer))
 
     def _hello(self) -> _Hello:
         me, expects = self._me, self._expects or ""
