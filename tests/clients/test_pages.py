@@ -16,7 +16,7 @@ import pytest
 
 from contextstore import ChatRequest, Conflict, Context, Decision, InvalidRequest, Store, Window
 from contextstore.core import pages
-from contextstore.core.following import Lines
+from contextstore.core.server_sent import Lines
 from support.nodes.processes import three_nodes
 from support.pages.tabs import URL, Tab, after_event, chunks_in, outline, read_page, rebuilt
 

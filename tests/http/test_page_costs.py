@@ -15,7 +15,7 @@ import pytest
 from context_node.base.config.settings import MIB, AdmissionLimits, HttpLimits
 from context_node.http.handlers import page_streams
 from context_node.service.pages import tree_reads
-from contextstore.core.following import Lines
+from contextstore.core.server_sent import Lines
 from support.machine.waiting import until
 from support.media import b64
 from support.nodes.in_process import http_api

@@ -7,7 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from contextstore import Context, NotFound
-from contextstore.core.following import Lines
+from contextstore.core.server_sent import Lines
 from contextstore.core.ui_parts import UiParts
 from support.machine.waiting import wait_until
 

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 from contextstore.core.errors import Unavailable, parse_error
 from contextstore.core.exchange import Exchange, Lost, Response, RetryBudget, Send
 from contextstore.core.messages import JsonObject
+from contextstore.core.server_sent import Lines
 
 REVISIONS_MAX = 256
 """How many streaming answers the client keeps track of, in order to ignore updates that it receives
@@ -166,28 +167,3 @@ def _apply_changes(data: JsonObject, changes: Iterable[JsonObject]) -> None:
             holder = holder[step]
         is_text = "text" in change
         holder[name] = holder[name] + change["text"] if is_text else deepcopy(change["value"])
-
-
-class Lines:
-    """Parses server-sent events
-    (https://html.spec.whatwg.org/multipage/server-sent-events.html)."""
-
-    def __init__(self) -> None:
-        self._rest = bytearray()
-        self._fields: dict[str, str] = {}
-
-    def events(self, chunk: bytes) -> Iterator[tuple[str, str]]:
-        """Parse the next chunk of a stream of server-sent events, and yield `(name, data)` for each
-        complete event. An incomplete event is buffered for the next call."""
-        self._rest += chunk
-        if b"\n" not in chunk:  # A line with a file has thousands of chunks.
-            return
-        *lines, self._rest = self._rest.split(b"\n")
-        for line in lines:
-            name, _, value = line.rstrip(b"\r").decode().partition(":")
-            if name:
-                self._fields[name] = value.removeprefix(" ")
-            elif self._fields and not value:
-                found, self._fields = self._fields, {}
-                if "data" in found:
-                    yield found.get("event", "message"), found["data"]

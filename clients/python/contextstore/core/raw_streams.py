@@ -3,8 +3,6 @@
 An SDK builds a tree of objects for each chunk, which takes more CPU than all else in a turn. Most
 chunks have only a few more letters. So this gives `Chunks` plain dictionaries, and of a chunk that
 differs from the one before only in its text, just that text.
-
-Source: https://html.spec.whatwg.org/multipage/server-sent-events.html#event-stream-interpretation
 """
 
 import json
@@ -15,6 +13,7 @@ from types import AsyncGeneratorType, FunctionType, GeneratorType
 from typing import Any
 
 from contextstore.core.messages import JsonObject
+from contextstore.core.server_sent import Lines
 
 _SDKS = "openai", "anthropic"
 _PATHS = "/chat/completions", "/responses", "/messages"
@@ -53,32 +52,18 @@ class RawEvents:
     """Turns the bytes of one response into chunks and `MoreText`."""
 
     def __init__(self) -> None:
-        self._rest = bytearray()
-        self._data: list[bytes] = []
-        self._is_after_cr = self._is_done = False
+        self._lines = Lines()
+        self._is_done = False
         self._frame: JsonObject | None = None
         """The last chunk without its text, if it had nothing else to say."""
 
     def feed(self, piece: bytes) -> Iterator[JsonObject | MoreText]:
         """Raises `ValueError` for an event that is no JSON."""
-        if not piece:
-            return
-        self._rest += piece.removeprefix(b"\n") if self._is_after_cr else piece
-        self._is_after_cr = piece.endswith(b"\r")
-        if b"\n" not in piece and b"\r" not in piece:
-            return
-        lines, rest = self._rest.splitlines(), bytearray()
-        if lines and not self._rest.endswith((b"\n", b"\r")):
-            rest = lines.pop()
-        self._rest = rest
-        for line in lines:
-            if line.startswith(b"data:"):
-                self._data.append(bytes(line[5:]))
-            elif self._data and not line:
-                data, self._data = b"\n".join(self._data).strip(), []
-                self._is_done |= data.startswith(b"[DONE]")
-                if data and not self._is_done:
-                    yield self._item(json.loads(data))
+        for _, text in self._lines.events(piece):
+            data = text.strip()
+            self._is_done |= data.startswith("[DONE]")
+            if data and not self._is_done:
+                yield self._item(json.loads(data))
 
     def _item(self, chunk: JsonObject) -> JsonObject | MoreText:
         last, self._frame = self._frame, None
