@@ -516,10 +516,6 @@ spec:
                       type: string
                       minLength: 1
                       maxLength: 200
-                    policyRef:
-                      description: Removed. While it is set, the cluster is `Stalled` and its pods stay as they are. Set `default` in the ContextPolicy instead.
-                      type: object
-                      x-kubernetes-preserve-unknown-fields: true
                 retention:
                   description: Time without a write after which a context is purged, such as 90d, unless it or its policy has a retention. It also applies to existing contexts. By default they stay. A change restarts the nodes one by one.
                   type: string

@@ -16,7 +16,7 @@ import pytest
 from context_windows.compaction.revisions import PREVIOUS_REVISION, REVISION
 from drivers.environments import IMAGE, ROOT, Kind, Localkube, local
 from drivers.images import NEXT_VERSION, next_dockerfile
-from drivers.kubernetes_cli import Unavailable, apply, kubectl, run, until
+from drivers.kubernetes_cli import Unavailable, kubectl, run, until
 from drivers.postgres_pod import PostgresPod
 from drivers.store_cluster import ANSWERS, Cluster
 from support.machine.missing import skip_outside_ci
@@ -120,41 +120,6 @@ def test_b5_a_cluster_of_0_4_refuses_a_roll_and_is_upgraded_by_hibernation(
     assert feature_level(cluster) == REVISION
     assert cluster.ask("GET", "/contexts/c")[1]["last_seq"] == 2
     kubectl("exec", cluster.pod(0), "-c", "node", "--", "contextstore", "cluster", "compare")
-
-
-def test_no_cluster_loses_the_default_policy_that_a_removed_field_has_named(
-    kubernetes: Kind | Localkube,
-) -> None:
-    old_source = built_release("0.5", "wheel")
-    kubernetes.build_release(f"{REPOSITORY}:0.5.0", old_source)
-    kubernetes.build(f"{REPOSITORY}:{NEXT_VERSION}", next_dockerfile(IMAGE, levels=0))
-    install_chart(old_source, "0.5.0")
-    small = {"replicas": 1, "shards": {"count": 2}, "version": "0.5.0"}
-    named = {"defaults": {"policyRef": {"name": "support"}}}
-    cluster = Cluster("default", "chats", IMAGE, small | named)
-    policy = {"apiVersion": "contextstore.dev/v1alpha1", "kind": "ContextPolicy"}
-    spec = {"clusterRef": {"name": "chats"}, "strategy": "last_n"}
-    apply({**policy, "metadata": {"name": "support"}, "spec": spec}, namespace="default")
-    cluster.apply()
-    cluster.wait_ready(1)
-    pods = cluster.pods()
-
-    install_chart(ROOT, NEXT_VERSION)
-
-    assert "config.default_policy" in cluster.wait_stalled("RemovedField")
-    cluster.apply(version=NEXT_VERSION)  # The same manifest, with a change that needs a restart.
-    cluster.wait_stalled("RemovedField")
-    assert cluster.ask("PUT", "/contexts/a", {})[1]["policy"]["ref"] == "support"
-    new = Cluster("default", "new", IMAGE, small | named)
-    new.apply()
-    new.wait_stalled("RemovedField")
-    assert (cluster.pods(), new.pods()) == (pods, {})
-
-    cluster.spec = small | {"config": {"default_policy": "support"}}
-    cluster.apply()
-    cluster.wait_ready(1)
-    assert cluster.pods() == pods
-    assert cluster.ask("PUT", "/contexts/b", {})[1]["policy"]["ref"] == "support"
 
 
 def install_chart(source: Path, version: str) -> None:

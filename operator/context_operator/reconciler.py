@@ -262,8 +262,7 @@ class ClusterReconciler:
         image, image_stall = upgrade.usable_image(cluster, observed, image)
         desired = build_desired(cluster, image, self._pod_to_replace(cluster))
         cluster, desired, scaling_stall = keep_factor(cluster, desired, observed)
-        removed = upgrade.removed_field(cluster)
-        stalls = find_lost_majority(observed), removed, image_stall, scaling_stall
+        stalls = find_lost_majority(observed), image_stall, scaling_stall
         refusal = self._probe.refusal or self._executor.refused_move
         observed = replace(observed, probes=self._probe.tries, move_refusal=refusal)
         probe = _wanted_probe(cluster, desired, observed, stateful_set) if credentials else None
@@ -306,8 +305,6 @@ class ClusterReconciler:
         with _collect_rejection(progress.errors):
             waiting = await self._deliver_credentials(cluster, credentials, observed, state.pods)
             progress.outcome = replace(progress.outcome, credentials=waiting)
-        if upgrade.removed_field(cluster):
-            return
         try:
             await self._record_image_levels(observed)
             await self._apply_objects(state, progress)
@@ -677,9 +674,7 @@ def _wanted_probe(
 def _plan(state: _ClusterState, errors: list[Problem]) -> ReconcileOutcome:
     """Choose the operator's next action for a cluster, such as adding pods, without carrying it
     out. `errors` lists what has gone wrong so far in this reconcile."""
-    if removed := upgrade.removed_field(state.cluster):
-        decision = Decision(steps.Wait(), message=removed.message)
-    elif state.credentials is not None or state.desired.paused:
+    if state.credentials is not None or state.desired.paused:
         decision = plan.plan(state.desired, state.observed)
     else:
         # The first error says why the credentials could not be prepared.

@@ -26,7 +26,12 @@ from context_operator.resources.spec import parse_cluster
 from support.gateway.gateways import Gateway, recordings, running_gateway, user
 from support.gateway.model_server import Model, running_model
 from support.kubernetes.emulated_kubernetes import EmulatedKubernetes
-from support.kubernetes.operator_runner import DirectClient, Operator
+from support.kubernetes.operator_runner import (
+    MISSING_VERSION,
+    DirectClient,
+    Operator,
+    fails_to_pull,
+)
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.monitoring.grafana import PLAIN, Dashboard, Tile
@@ -81,6 +86,7 @@ def running_operator(port: int, changes: SimpleQueue[dict[str, Any]]) -> Iterato
         kubernetes.put({**deepcopy(RESOURCE), "spec": {"replicas": 1}})  # It emulates no gateways.
         async with AsyncExitStack() as stack:
             operator = Operator(kubernetes, DirectClient(kubernetes), stack)
+            operator.cluster.fails = fails_to_pull
             manager = Manager(operator.environment, None)
             server = await serve(manager, "127.0.0.1", port)
             task = asyncio.create_task(manager.run())
@@ -296,11 +302,11 @@ def expect_stalled(world: World, kind: str, name: str) -> None:
 
 
 def test_a_stalled_cluster_gets_an_alert_and_a_red_tile(world: World) -> None:
-    world.apply("ContextCluster", "demo", defaults={"policyRef": {"name": "support"}})
+    world.apply("ContextCluster", "demo", version=MISSING_VERSION)
     try:
         expect_stalled(world, "ContextCluster", "demo")
     finally:
-        world.apply("ContextCluster", "demo", defaults={"policyRef": None})
+        world.apply("ContextCluster", "demo", version=None)
     world.expect()
 
 

@@ -9,7 +9,7 @@ from context_operator.clients.kube_client import KubeError
 from context_operator.manager import Manager
 from context_operator.resources.spec import Object
 from support.kubernetes.emulated_kubernetes import ApiError
-from support.kubernetes.operator_runner import Operator, Run
+from support.kubernetes.operator_runner import MISSING_VERSION, Operator, Run, fails_to_pull
 
 
 def test_a_refused_network_policy_fails_closed(run: Run) -> None:
@@ -43,12 +43,12 @@ def test_a_refused_network_policy_fails_closed(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_removed_field_reaches_a_condition_and_a_metric(run: Run) -> None:
+def test_an_image_that_cannot_be_pulled_reaches_a_condition_and_a_metric(run: Run) -> None:
     async def check(operator: Operator) -> None:
-        operator.wish(replicas=1, defaults={"policyRef": {"name": "support"}})
+        operator.cluster.fails = fails_to_pull
+        operator.wish(replicas=1, version=MISSING_VERSION)
         await operator.reconcile_for(300, step_s=15)
-        assert "default: true" in operator.condition("Stalled")["message"]
-        assert operator.kubernetes.all("StatefulSet") == []
+        assert operator.stall().startswith("ImagePullFailed")
 
         manager = Manager(operator.environment, None)
         running = asyncio.create_task(manager.run())
@@ -62,32 +62,8 @@ def test_a_removed_field_reaches_a_condition_and_a_metric(run: Run) -> None:
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
-        operator.wish(defaults={"policyRef": None})
+        operator.wish(version=None)
         await operator.rest(1)
-
-    run(check)
-
-
-def test_a_removed_field_never_takes_the_default_policy_from_running_nodes(run: Run) -> None:
-    async def check(operator: Operator) -> None:
-        def pods() -> list[object]:
-            template = operator.kubernetes.get("StatefulSet", "apps", "demo")["spec"]["template"]
-            found = operator.kubernetes.all("Pod")
-            return [template, *(pod["metadata"]["uid"] for pod in found)]
-
-        # These are the pods that the previous release made for the field.
-        operator.wish(replicas=1, config={"default_policy": "support"})
-        await operator.rest(1)
-        before = pods()
-
-        operator.wish(config=None, defaults={"policyRef": {"name": "support"}})
-        await operator.reconcile_for(30, step_s=15)
-        assert operator.stall().startswith("RemovedField: spec.defaults.policyRef")
-        assert pods() == before
-
-        operator.wish(config={"default_policy": "support"}, defaults=None)
-        await operator.rest(1)
-        assert pods() == before
 
     run(check)
 

@@ -3,7 +3,7 @@ rollback.
 
 The operator finalizes once all pods have run the new version for `updateStrategy.finalizeAfter`, if
 that is set. The `UpgradeFinalized` condition records when this wait began. Afterwards, it refuses
-the images that are known to be too old. It also refuses the fields that an upgrade has removed.
+the images that are known to be too old.
 """
 
 from datetime import datetime, timedelta
@@ -90,22 +90,6 @@ def usable_image(cluster: Cluster, observed: Observed, wanted: str) -> tuple[str
         " that again. To go back, restore a backup from before the upgrade into a new cluster."
     )
     return kept, Diagnosis("ImageTooOld", message)
-
-
-def removed_field(cluster: Cluster) -> Diagnosis | None:
-    """Return why the pods must stay as they are, if the spec has a field that no longer works.
-
-    The CRD keeps such a field's name. Otherwise the API server would drop it from stored resources,
-    and from manifests that Helm applies, and the nodes would restart without the setting.
-    """
-    if cluster.spec.defaults.policy_ref is None:
-        return None
-    return Diagnosis(
-        "RemovedField",
-        "spec.defaults.policyRef has been removed, so the operator leaves the pods and policies as"
-        " they are. Move the policy's name to spec.config.default_policy, which restarts no pod. Or"
-        " delete the field, and set default: true in the ContextPolicy.",
-    )
 
 
 def event(before: Object, status: Object) -> tuple[str, str, str] | None:

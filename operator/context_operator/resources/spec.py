@@ -184,8 +184,6 @@ class DefaultsSpec(_SpecPart, frozen=True, rename="camel", kw_only=True):
     target_ratio: float | None = None
     tokenizer: str | None = None
     model: str | None = None
-    policy_ref: Object | None = None
-    """Removed. See `upgrade.removed_field`."""
 
 
 class Limits(_SpecPart, frozen=True, rename="camel", kw_only=True):

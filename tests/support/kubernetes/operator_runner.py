@@ -28,6 +28,17 @@ class Crash(Exception):
     """The simulated end of the operator's process."""
 
 
+MISSING_VERSION = "no-such-tag"
+
+
+def fails_to_pull(_ordinal: int, spec: dict[str, Any]) -> dict[str, Any] | None:
+    """For `EmulatedCluster.fails`: the status of a pod whose image has `MISSING_VERSION`."""
+    if not spec["containers"][0]["image"].endswith(MISSING_VERSION):
+        return None
+    state = {"waiting": {"reason": "ImagePullBackOff", "message": "not found"}}
+    return {"phase": "Pending", "containerStatuses": [{"name": "node", "state": state}]}
+
+
 def client_over_http(url: str) -> KubeClient:
     """The operator's own client of an API server."""
     settings = client.Configuration(host=url)
