@@ -5,7 +5,7 @@ import re
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock, patch
+from unittest.mock import Mock
 
 import pytest
 
@@ -201,11 +201,9 @@ def test_b5_a_cluster_that_skips_a_release_gets_its_level_once_all_members_suppo
     level: int, tmp_path: Path
 ) -> None:
     async def check() -> None:
-        cluster = TestCluster(tmp_path, revision=level)
-        with patch.object(Members, "release_error", return_value=""):  # They are one release.
-            await cluster.start(3)
-            for node in cluster.nodes:
-                await node.kill()
+        cluster = await TestCluster(tmp_path, revision=level).start(3)
+        for node in cluster.nodes:
+            await node.kill()
         *others, late = cluster.nodes
 
         def levels() -> set[int]:

@@ -14,7 +14,6 @@ import pytest
 from context_node.base.security.cluster_secrets import ClusterSecrets
 from context_node.cluster.nodes import rpc
 from context_node.cluster.nodes.rpc import REPORT, Report, ReportedShard
-from context_node.cluster.transport.handshake import PeerIdentity
 from context_node.cluster.transport.mesh import Transport
 from context_node.state.api.errors import ApiError
 from context_node.state.shard.cluster_state import MarkNode, RegisterNode
@@ -37,7 +36,7 @@ async def claiming(
     identity."""
     mine = cluster_parts(member)
     transport = Transport(
-        PeerIdentity(mine.connections.transport.identity.cluster_id, number, store, "non_member"),
+        replace(mine.connections.transport.identity, node=number, store=store, name="non_member"),
         ClusterSecrets(None, SECRET),
         random_bytes=os.urandom,
         on_message=lambda _peer, _payload: None,

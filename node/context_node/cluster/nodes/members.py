@@ -247,6 +247,8 @@ class Members:
     def release_error(self, peer: PeerIdentity) -> str:
         """Return why this node must not run with `peer`, or an empty string. Both nodes log the
         text, and the handshake carries at most 255 characters."""
+        if peer.revision >= self.revision:  # A newer node decides for itself.
+            return ""
         if peer.revision < PREVIOUS_REVISION:
             return f"these nodes' releases cannot share a cluster. {_SKIPPING}"
         level = self.level()
