@@ -22,6 +22,9 @@ TYPESCRIPT = Path("clients/typescript")
 MORE_TESTS = ROOT / "tests/previous_manual/more_tests.py"
 EXTENSION = "node/context_node/_native.abi3.so"
 
+READS_MANUAL = re.compile(r'/docs/|"\./manual\.mjs"')
+"""Finds the tests in TypeScript that run blocks of the manual."""
+
 OWN_IMPORT = re.compile(r"(?m)^( *from )(?=context(?:store|_windows|_node|_gateway|_operator)\b)")
 INTERNAL_IMPORT = re.compile(
     r"(?m)^( *from )(?=contextstore\.core|context_windows\.(?!frameworks|responses)"
@@ -97,7 +100,7 @@ def _copy_release(source: Path, folder: Path) -> None:
     for name in (*OF_THE_RELEASE, TYPESCRIPT / "test"):
         _copy(source / name, folder / name)
     for file in (folder / TYPESCRIPT).glob("test/*.test.mjs"):
-        if "/docs/" not in file.read_text("utf-8"):
+        if not READS_MANUAL.search(file.read_text("utf-8")):
             file.unlink()
     shutil.copy(MORE_TESTS, folder / "tests/test_more.py")
 
