@@ -44,7 +44,9 @@ def read_logs(release: Path) -> list[FrozenLog]:
 def differences(logs: Iterable[FrozenLog]) -> Iterator[str]:
     """Yield a sentence for each log that this build applies otherwise than its release did."""
     for log in logs:
-        for at, (now, then) in enumerate(zip(digests(log.entries), log.digests, strict=True)):
+        # The replay ends at the first difference. Later entries were made for another state, and
+        # may never finish on this one.
+        for at, (now, then) in enumerate(zip(_replay(log.entries), log.digests, strict=True)):
             if now != then:
                 where = "in its rows" if at == len(log.entries) else f"after {at + 1} entries"
                 yield f"{log.name} differs {where}"
@@ -54,7 +56,10 @@ def differences(logs: Iterable[FrozenLog]) -> Iterator[str]:
 def digests(entries: Iterable[Entry], *, restarts: bool = False) -> list[bytes]:
     """Apply a log to a new database. Returns a digest of each entry's result and window, and last
     the digest of all rows that replicas compare. With `restarts`, each entry gets a new machine."""
-    found = []
+    return list(_replay(entries, restarts=restarts))
+
+
+def _replay(entries: Iterable[Entry], *, restarts: bool = False) -> Iterator[bytes]:
     options = StateOptions(synchronous="OFF", has_index=False)
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -68,12 +73,12 @@ def digests(entries: Iterable[Entry], *, restarts: bool = False) -> list[bytes]:
             context = isinstance(command, ContextWrite) and replay._context(command.context_id)
             for item in context.window.items if context else ():
                 digest.update(b"%d%b" % (item.tokens, item.body))
-            found.append(digest.digest()[:4])
+            yield digest.digest()[:4]
             if restarts:
                 replay.flush()
                 replay = Replay(store)
         replay.flush()
-        return [*found, store.digest().digest]
+        yield store.digest().digest
 
 
 def under_revision(entry: Entry, revision: int) -> Entry:
