@@ -127,12 +127,21 @@ def test_b5_a_recorded_chat_continues(release: Release, dsn: str, tmp_path: Path
         assert (before["last_seq"], after["last_seq"]) == (4, 6)
 
 
+# Otherwise a slow machine closes the drafts of the killed writers before the test has read them.
+WITH_LONG_LEASES = """
+from context_node.state.api import answers
+answers.LEASE_S = 3_600
+from context_node.cli import main
+main()
+"""
+
+
 @pytest.mark.slow
 def test_b5_a_killed_cluster_opens_and_its_replicas_agree(release: Release, tmp_path: Path) -> None:
     folder = release.unpack("cluster", tmp_path)
     reads = Release(folder).json("reads")
     with release_cluster(folder) as cluster:
-        cluster.start()
+        cluster.start((sys.executable, "-c", WITH_LONG_LEASES))
         level = max(release.json("formats")["feature_level"], PREVIOUS_REVISION)
         cluster.wait_for_level(level)
         assert cluster.differing_shards() == []
