@@ -37,6 +37,7 @@ def call(arguments: Any, **more: Any) -> dict[str, Any]:
         (Standing(None, has_steps=True), "report", "begin"),
         (Standing("failed"), "report", "retry"),
         (Standing("abandoned"), "report", "retry"),
+        (Standing("step_limit"), "report", "retry"),
         (Standing("failed", ends_chat=False), "report", "report"),
         (Standing("paused"), "report", "report"),
         (Standing("running", is_busy=True), "report", "report"),

@@ -16,33 +16,12 @@ from context_node.state.api.answers import LEASE_S
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import CAUSE, ERROR, Marks
 from context_node.state.api.turns import ToolCall
-from context_node.state.shard.turns import Caller, Question, Turn
+from context_node.state.shard.turns import Caller, Turn
 from context_windows.preparation.new_messages import NewMessage
+from support.turn_rules.values import A, B, C, calling, result, tool, turn, ui
 
-A, B, C = Question(1, "A"), Question(3, "B", b"ann"), Question(4, "C", b"bob")
 SHOP = Caller("shop", b"{}")
 TEXT = NewMessage("assistant", [{"type": "text", "text": "Cold."}])
-
-
-def turn(**fields: Any) -> Turn:
-    return replace(Turn(A, A, "running", "token", started=()), **fields)
-
-
-def calling(*ids: str) -> NewMessage:
-    call = {"type": "tool_call", "name": "pay", "input": {}}
-    return NewMessage("assistant", [{**call, "tool_call_id": id} for id in ids])
-
-
-def result(id: str) -> NewMessage:
-    return NewMessage("tool", [{"type": "tool_result", "tool_call_id": id, "output": "Paid"}])
-
-
-def tool(id: str, state: str = "input-available", **fields: Any) -> dict[str, Any]:
-    return {"type": "tool-pay", "toolCallId": id, "state": state, "input": {}, **fields}
-
-
-def ui(*parts: Any) -> NewMessage:
-    return NewMessage("assistant", [{"type": "step-start"}, *parts], id="m", open=True)
 
 
 def written(old: Turn, writing: Store | Pause | End) -> Step:

@@ -77,6 +77,11 @@ def test_a_stop_of_a_question_also_ends_the_turn_that_is_about_to_read_it(
     assert effect(stop, asker, **fields).ends_newest is ends_newest
 
 
+def test_an_id_that_names_a_message_of_the_turn_and_a_waiting_copy_ends_both() -> None:
+    stop = Stop(None, Named(is_in_turn=True, waiting=ANNS), [ANNS])
+    assert effect(stop, "bob", draft_seq=0) == Effect(True, [3], forgets_writer=False)
+
+
 def test_the_stop_of_an_app_reads_no_question_that_may_be_in_the_archive() -> None:
     assert not stop_rules.needs_question(turn(), Stop(None, None))
     assert not stop_rules.needs_question(turn(), Stop(None, Named(is_in_turn=True)))
