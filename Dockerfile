@@ -2,8 +2,9 @@
 #
 #   docker build -t contextstore .
 #
-# BUILDER builds the wheels of the server, the library and the Python client, and fetches Rust if it has none. With
-# WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used instead.
+# BUILDER builds the wheels of the server, the library and the Python client. It fetches Rust 1.100
+# and a linker if it lacks them. With WHEEL=given, the wheels in build/wheel/ (`make wheel`) are used
+# instead.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm
 ARG BUILDER=docker.io/library/python:3.14-slim-bookworm
 

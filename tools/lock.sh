@@ -30,6 +30,7 @@ resolve requirements/dev.lock --constraints requirements/operator.lock --extra d
   --group build pyproject.toml
 resolve requirements/build.lock --constraints requirements/dev.lock --group build
 resolve requirements/rattler.lock --group rattler
+resolve requirements/rustup.lock --group rustup
 
 for source in $(git ls-files '*/requirements.in'); do
   # A line "# uv: OPTIONS" in the file adds options.

@@ -7,6 +7,9 @@
 The machine's own program is used if it is fit. Otherwise a pinned version from conda-forge is
 installed into build/programs/, once. requirements/programs.lock has the files and hashes for
 Linux on x86-64. Other platforms get the same versions, with the hashes of the channel's index.
+
+conda-forge's Rust is too old, so Rust comes from the rustup in requirements/rustup.lock.
+RUSTUP_DIST_SERVER names a mirror of its downloads.
 """
 
 import asyncio
@@ -18,14 +21,19 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 ROOT = Path(__file__).resolve().parent.parent
 INSTALLED = (ROOT / "build" / "programs").resolve()  # Clones may share it through a link.
 LOCK = ROOT / "requirements" / "programs.lock"
+RUSTUP_LOCK = ROOT / "requirements" / "rustup.lock"
+RUST = "1.100.1"
+"""The release for a machine without a fit one. Cargo.toml names the oldest that is fit."""
 CHANNEL = "conda-forge"
 LOCKED_PLATFORM = "linux-64"
 OLDEST_SYSTEM = {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"}
@@ -53,10 +61,10 @@ def version(*command: str) -> tuple[int, ...]:
 
 
 def has_rust() -> bool:
-    """Whether the machine can compile and link the Rust extension."""
+    """Whether the machine can compile the Rust extension."""
     crate = tomllib.loads((ROOT / "node/native/Cargo.toml").read_text("utf-8"))
     oldest = tuple(map(int, crate["package"]["rust-version"].split(".")))
-    return on_path("cc") and all(version(name, "-V") >= oldest for name in ("cargo", "rustc"))
+    return all(version(name, "-V") >= oldest for name in ("cargo", "rustc"))
 
 
 def on_path(*names: str) -> bool:
@@ -64,7 +72,8 @@ def on_path(*names: str) -> bool:
 
 
 PROGRAMS = {
-    "rust": Program(["rust==1.96.0"], has_rust),
+    # Rust links through this command.
+    "cc": Program(["gcc=16"], lambda: on_path("cc")),
     "node": Program(["nodejs=26"], lambda: on_path("npm") and version("node", "-v") >= (26,)),
     "postgres": Program(
         ["postgresql=17"],
@@ -93,25 +102,30 @@ PROGRAMS = {
         ["actionlint==1.7.12", "shellcheck==0.11.0"], lambda: on_path("actionlint", "shellcheck")
     ),
 }
+"""The programs from conda-forge."""
+
+NAMES = ["rust", *PROGRAMS]
 
 
 def provide(*names: str) -> None:
     """Put these programs on the PATH of this process. Raises `SystemExit` with advice."""
     for name in names:
-        if not PROGRAMS[name].is_present():
-            os.environ["PATH"] = f"{install(name)}{os.pathsep}{os.environ['PATH']}"
+        if name == "rust":
+            provide("cc")
+            if not has_rust():
+                _put_on_path(install_rust())
+        elif not PROGRAMS[name].is_present():
+            _put_on_path(install(name))
 
 
 def install(name: str) -> Path:
-    """Install the pinned version of a program, unless it is there. Returns the folder of its
-    commands. Raises `SystemExit` with advice."""
+    """Install the pinned version of a program from conda-forge, unless it is there. Returns the
+    folder of its commands. Raises `SystemExit` with advice."""
     locked = json.loads(LOCK.read_text())[name]
     prefix = INSTALLED / name
     # Packages have their prefix written into them, so a moved clone needs them again.
     stamp, wanted = prefix / ".installed", json.dumps([str(prefix), locked])
-    INSTALLED.mkdir(parents=True, exist_ok=True)
-    with (INSTALLED / ".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with _only_installer():
         if stamp.exists() and stamp.read_text() == wanted:
             return prefix / "bin"
         print(
@@ -125,12 +139,35 @@ def install(name: str) -> Path:
                 f"{name} could not be installed. Check the connection to {CHANNEL} and try again,"
                 f" or install {name} yourself."
             )
-        for linker in prefix.glob("bin/*-conda-linux-gnu-cc"):
-            (prefix / "bin/cc").symlink_to(linker.name)  # the name that rustc calls
-        for specs in prefix.glob("lib/gcc/*/*/specs"):  # GCC splits a path there at its spaces
+        for specs in prefix.glob("lib/gcc/*/*/*specs"):  # GCC splits a path there at its spaces
             escaped = str(prefix).replace(" ", "\\ ")
             specs.write_text(specs.read_text().replace(str(prefix), escaped))
         stamp.write_text(wanted)
+    return prefix / "bin"
+
+
+def install_rust() -> Path:
+    """Install the pinned Rust, unless it is there. Returns the folder of its commands. Raises
+    `SystemExit` with advice."""
+    prefix = INSTALLED / f"rust-{RUST}"
+    with _only_installer():
+        if prefix.exists():
+            return prefix / "bin"
+        print(
+            f"This machine has no suitable rust. Installing Rust {RUST}"
+            f" with rustup into build/programs/{prefix.name} (only once).",
+            file=sys.stderr,
+        )
+        # Only a complete toolchain is moved into place, so an interrupted download leaves none.
+        with tempfile.TemporaryDirectory(prefix=".rustup-", dir=INSTALLED) as scratch:
+            try:
+                toolchain = _download_rust(Path(scratch))
+            except subprocess.CalledProcessError:
+                raise SystemExit(
+                    "rust could not be installed. Check the connection and try again, name a mirror"
+                    f" in RUSTUP_DIST_SERVER, or install Rust {RUST} yourself."
+                ) from None
+            toolchain.rename(prefix)
     return prefix / "bin"
 
 
@@ -156,6 +193,32 @@ def download_and_exit(name: str) -> NoReturn:
         print(error, file=sys.stderr, flush=True)
         os._exit(1)
     os._exit(0)
+
+
+def _put_on_path(folder: Path) -> None:
+    os.environ["PATH"] = f"{folder}{os.pathsep}{os.environ['PATH']}"
+
+
+@contextmanager
+def _only_installer() -> Iterator[None]:
+    """Keep other processes from installing. The steps of a set-up run side by side."""
+    INSTALLED.mkdir(parents=True, exist_ok=True)
+    with (INSTALLED / ".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _download_rust(scratch: Path) -> Path:
+    """Returns the folder of the toolchain, whose commands need no rustup. Writes only into
+    `scratch`, so the user's own rustup and its default stay as they are."""
+    _install_wheels(RUSTUP_LOCK, scratch, "--no-cache")
+    homes = {"RUSTUP_HOME": str(scratch / "home"), "CARGO_HOME": str(scratch / "cargo")}
+    command = [str(scratch / "bin/rustup"), "toolchain", "install", RUST, "--no-self-update"]
+    parts = ["--profile=minimal", "--component=clippy,rustfmt"]
+    # Standard output belongs to the command that the caller runs next.
+    subprocess.run([*command, *parts], env=os.environ | homes, stdout=sys.stderr, check=True)
+    (toolchain,) = (scratch / "home/toolchains").iterdir()
+    return toolchain
 
 
 async def _download(specs: list[str], files: Files, prefix: Path) -> None:
@@ -194,12 +257,15 @@ async def _resolve(specs: list[str]) -> Files:
 
 def _rattler() -> Any:
     """py-rattler, the installer of conda packages. It stays out of the node's environment."""
-    folder = str(INSTALLED / ".rattler")
-    uv = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
-    lock = ROOT / "requirements" / "rattler.lock"
-    subprocess.run([*uv, "--target", folder, "--require-hashes", "-r", lock], check=True)
-    sys.path.append(folder)
+    folder = INSTALLED / ".rattler"
+    _install_wheels(ROOT / "requirements" / "rattler.lock", folder)
+    sys.path.append(str(folder))
     return importlib.import_module("rattler")
+
+
+def _install_wheels(lock: Path, folder: Path, *options: str) -> None:
+    uv = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
+    subprocess.run([*uv, *options, "--target", folder, "--require-hashes", "-r", lock], check=True)
 
 
 def main() -> None:
@@ -208,11 +274,11 @@ def main() -> None:
             write_lock(upgrade="--upgrade" in options)
         case ["--download", name]:
             download_and_exit(name)
-        case [names, command, *arguments] if set(names.split(",")) <= set(PROGRAMS):
+        case [names, command, *arguments] if set(names.split(",")) <= set(NAMES):
             provide(*names.split(","))
             os.execvp(command, [command, *arguments])
         case _:
-            sys.exit(f"{__doc__}\nPrograms: {', '.join(PROGRAMS)}")
+            sys.exit(f"{__doc__}\nPrograms: {', '.join(NAMES)}")
 
 
 if __name__ == "__main__":

@@ -7,39 +7,34 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from support.api.cluster_calls import send
 from support.machine.environments import OTHER_PYTHONS, PYTHON_SDKS
+from support.machine.missing import skip_outside_ci
 from support.machine.project_tools import tool
 from support.machine.quick_start import follow_quick_start
+from support.machine.rust_mirror import components_of, write_mirror
 from support.nodes.processes import clean_environment, running_process
 
 ROOT = Path(__file__).resolve().parents[2]
 FIT = "from context_windows import fit; fit([{'role': 'user', 'content': 'Hi'}], model='gpt-5.2')"
 
 
-@pytest.mark.parametrize(
-    ("script", "names", "is_fit"),
-    [
-        ("echo rustc 1.96.0", "cargo rustc cc", True),
-        ("echo rustc 1.100.0-nightly", "cargo rustc cc", True),
-        ("echo rustc 1.63.0", "cargo rustc cc", False),
-        ("echo rustc 1.96.0", "cargo rustc", False),
-        ("echo rustup 1.99.0 has no default toolchain; exit 1", "cargo rustc cc", False),
-        ("", "cc", False),
-    ],
-)
-def test_the_machines_rust_is_used_only_if_it_can_build(
-    script: str, names: str, is_fit: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name in names.split():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert tool("programs").has_rust() == is_fit
+@pytest.fixture
+def rust_mirror(tmp_path: Path) -> Iterator[dict[str, str]]:
+    """The variables with which rustup downloads a copy of the Rust that builds this clone."""
+    ask = [sys.executable, tool("programs").__file__, "rust", "rustc", "--print=sysroot"]
+    toolchain = Path(subprocess.check_output(ask, text=True).strip())
+    try:
+        files = components_of(toolchain)
+    except FileNotFoundError:
+        skip_outside_ci("needs a Rust for Linux from rustup, with clippy and rustfmt")
+    yield write_mirror(tmp_path / "mirror", toolchain, files)
+    shutil.rmtree(tmp_path / "mirror")
 
 
 @pytest.mark.slow
@@ -59,14 +54,16 @@ def test_a_program_with_another_hash_is_not_installed(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.full
-def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> None:
+def test_make_run_needs_no_compiler_and_installs_only_a_node(
+    tmp_path: Path, rust_mirror: dict[str, str]
+) -> None:
     clone, path = tmp_path / "a clone", tmp_path / "bin"
     tool("dist").copy_source(clone)
     path.mkdir()
     for name in ("make", "sh", "sed", "rm", "touch", "uname"):
         (path / name).symlink_to(str(shutil.which(name)))
     (path / "python3").symlink_to(Path(sys.executable).resolve())
-    settings = {"PATH": str(path), "CARGO_TARGET_DIR": str(tmp_path / "cargo")}
+    settings = {"PATH": str(path), "CARGO_TARGET_DIR": str(tmp_path / "cargo"), **rust_mirror}
     first = subprocess.run(
         ["make", "run", "ARGS=--help"],
         cwd=clone,
@@ -75,6 +72,7 @@ def test_make_run_needs_no_compiler_and_installs_only_a_node(tmp_path: Path) -> 
         text=True,
     )
     assert first.returncode == 0 and "no suitable rust" in first.stderr, first.stderr
+    assert "no suitable cc" in first.stderr
     shutil.rmtree(clone / "build")  # once it is built, a node needs no Rust
     with running_process(["make", "run"], cwd=clone, CONTEXTSTORE_PORT="0", **settings) as node:
         url = f"{node.url}/v1/contexts/hello/messages?create=true"
