@@ -67,6 +67,12 @@ def has_rust() -> bool:
     return all(version(name, "-V") >= oldest for name in ("cargo", "rustc"))
 
 
+def has_postgres() -> bool:
+    # Debian has a folder for each version, and none of them on the PATH.
+    commands = ["initdb", *map(str, Path("/usr/lib/postgresql").glob("*/bin/initdb"))]
+    return any(version(command, "--version") >= (18,) for command in commands)
+
+
 def on_path(*names: str) -> bool:
     return all(map(shutil.which, names))
 
@@ -75,10 +81,7 @@ PROGRAMS = {
     # Rust links through this command.
     "cc": Program(["gcc=16"], lambda: on_path("cc")),
     "node": Program(["nodejs=26"], lambda: on_path("npm") and version("node", "-v") >= (26,)),
-    "postgres": Program(
-        ["postgresql=17"],
-        lambda: on_path("initdb") or any(Path("/usr/lib/postgresql").glob("*/bin/initdb")),
-    ),
+    "postgres": Program(["postgresql=18"], has_postgres),
     # The tests need exactly these, never the machine's.
     "oldest-python": Program(["python 3.14.* *_cp314"], lambda: False),
     "newest-python": Program(["python 3.15.* *_cp315"], lambda: False),

@@ -242,7 +242,7 @@ class Localkube:
         """Provide the image of examples/kubernetes/trial-postgres.yaml, which kind would pull."""
         folder = LOCALKUBE.parent / "postgres"
         dockerfile = (folder / "Dockerfile").read_text()
-        self.build("postgres:15-bookworm", dockerfile, folder)
+        self.build("postgres:18", dockerfile, folder)
 
     def faults(self) -> Faults | None:
         return LocalkubeFaults(self._run)

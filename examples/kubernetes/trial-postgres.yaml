@@ -20,6 +20,6 @@ metadata:
 spec:
   containers:
     - name: postgres
-      image: postgres:15-bookworm
+      image: postgres:18
       env: [{name: POSTGRES_PASSWORD, value: secret}]
       readinessProbe: {tcpSocket: {port: 5432}, periodSeconds: 2}

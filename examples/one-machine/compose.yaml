@@ -82,11 +82,13 @@ services:
 
   postgres:
     profiles: [archive]
-    image: postgres:17
+    # Postgres cannot open the data of another major version. An .env without one has data of 17.
+    image: postgres:${POSTGRES_VERSION:-17}
     restart: unless-stopped
     environment:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:-}
-    volumes: ["postgres:/var/lib/postgresql/data"]
+      PGDATA: /data # The image's default differs between its versions.
+    volumes: ["postgres:/data"]
 
 volumes:
   data:

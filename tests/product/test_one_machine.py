@@ -274,7 +274,9 @@ def test_the_archive_profile_connects_the_node_to_postgres(tmp_path: Path) -> No
     read, folder = ["docker-compose", "config", "--format=json"], ROOT / "examples/one-machine"
     services = json.loads(subprocess.check_output(read, cwd=folder, env=given))["services"]
     variables, name = services["node"]["environment"], "CONTEXTSTORE_ARCHIVE_POSTGRES"
-    assert services["postgres"]["environment"] == {"POSTGRES_PASSWORD": "secret"}
+    assert services["postgres"]["environment"] == {"POSTGRES_PASSWORD": "secret", "PGDATA": "/data"}
+    assert services["postgres"]["volumes"][0]["target"] == "/data"
+    assert services["postgres"]["image"] == "postgres:17", "an earlier .env keeps its version"
     assert variables[name] == "postgresql://postgres:secret@postgres:5432/postgres"
 
     with postgres_server() as server, running_node(tmp_path, **variables | {name: server.dsn}):

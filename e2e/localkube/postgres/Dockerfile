@@ -1,5 +1,6 @@
 # A stand-in for the official Postgres image, from Debian's packages, because localkube pulls none.
-# Of that image's variables, it knows only POSTGRES_PASSWORD.
+# It has Debian's version, whatever its tag. Of that image's variables, it knows only
+# POSTGRES_PASSWORD.
 FROM python:3.14-slim-bookworm
 RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends postgresql-15 \
  && rm -rf /var/lib/apt/lists/* /var/lib/postgresql/15

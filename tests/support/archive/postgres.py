@@ -1,7 +1,7 @@
 """Runs a real Postgres for a test, in a temporary directory on a free port.
 
-It uses the machine's own Postgres. Postgres refuses to run as root, so root starts it as the user
-`nobody`.
+It uses the Postgres on the PATH, or else Debian's. Postgres refuses to run as root, so root starts
+it as the user `nobody`.
 """
 
 import atexit
@@ -34,13 +34,14 @@ def programs() -> Path:
     each version, and none of them on PATH."""
     on_path = shutil.which("initdb")
     folders = [Path(on_path).resolve().parent] if on_path else []
-    folders += Path("/usr/lib/postgresql").glob("*/bin")
-    found = next((each for each in folders if (each / "postgres").exists()), None)
-    if found is None:
+    folders += sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    found = [folder for folder in folders if (folder / "postgres").exists()]
+    if not found:
         skip_outside_ci("Postgres is not installed: apt-get install postgresql")
-    if os.geteuid() == 0 and not all(each.stat().st_mode & stat.S_IXOTH for each in found.parents):
-        skip_outside_ci(f"Postgres refuses root, and only root can run {found}: install postgresql")
-    return found
+    for folder in found:
+        if os.geteuid() != 0 or all(each.stat().st_mode & stat.S_IXOTH for each in folder.parents):
+            return folder
+    skip_outside_ci(f"Postgres refuses root, and only root can run {found[0]}: install postgresql")
 
 
 def _identity() -> dict[str, Any]:
