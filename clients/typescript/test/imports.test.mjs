@@ -4,9 +4,10 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
-import ts from "typescript";
-
 const SOURCE = new URL("../src/", import.meta.url).href;
+
+/** A relative path after `from` or `import`. A bundler would not show the imports of types. */
+const IMPORT = /\b(?:from |import |import\()"(\.[^"\n]*)"/g;
 
 /**
  * Follow all imports from the last module of a chain.
@@ -16,8 +17,7 @@ const SOURCE = new URL("../src/", import.meta.url).href;
  */
 function checkImports(chain, checked) {
   const file = new URL(chain[chain.length - 1], SOURCE);
-  for (const { fileName } of ts.preProcessFile(readFileSync(file, "utf8")).importedFiles) {
-    if (!fileName.startsWith(".")) continue;
+  for (const [, fileName] of readFileSync(file, "utf8").matchAll(IMPORT)) {
     const imported = new URL(fileName.replace(/\.js$/, ".ts"), file).href.slice(SOURCE.length);
     assert(!chain.includes(imported), `Circular import: ${[...chain, imported].join(" -> ")}`);
     if (!checked.has(imported)) checkImports([...chain, imported], checked);

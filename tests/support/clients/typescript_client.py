@@ -10,6 +10,8 @@ from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[3] / "clients/typescript"
 INSTALLED = CLIENT / "node_modules"
+SCRIPTS = CLIENT / "scripts"
+"""Its packages include TypeScript 5, whose compiler API the client's TypeScript lacks."""
 
 
 def npm(

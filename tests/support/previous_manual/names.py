@@ -14,7 +14,7 @@ from pathlib import Path
 
 import yaml  # type: ignore[import-untyped]
 
-from support.clients.typescript_client import CLIENT
+from support.clients.typescript_client import CLIENT, SCRIPTS, install
 from support.nodes.processes import clean_environment
 from support.previous_manual.blocks import Manual
 from support.previous_manual.python_names import FOLDERS, PythonNames, Schema
@@ -73,6 +73,8 @@ def _modules_in(manual: Manual) -> list[str]:
 
 
 def _typescript_names(source: Path) -> Schema:
+    missing = install(SCRIPTS)
+    assert not missing, missing
     command = "node", HERE / "typescript_names.mjs", source / "clients/typescript", CLIENT
     return dict(json.loads(subprocess.check_output(command)))
 

@@ -8,7 +8,8 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 
 const [client, installed] = process.argv.slice(2);
-const ts = createRequire(`${installed}/`)("typescript");
+// The client's own TypeScript lacks this API.
+const ts = createRequire(`${installed}/scripts/`)("typescript");
 
 /** A generic type may have no end of instances. */
 const DEPTH_MAX = 12;

@@ -1,12 +1,14 @@
 """Builds earlier releases from their commits, with their own locks and Makefile."""
 
 import fcntl
+import json
 import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from support.clients.typescript_client import SCRIPTS, install
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
@@ -67,7 +69,13 @@ def typescript_of(release: str) -> Path:
     if not (client / "dist/cjs/package.json").exists():
         if not (client / "node_modules").exists():
             (client / "node_modules").symlink_to(ROOT / "clients/typescript/node_modules")
-        subprocess.run(["npm", "run", "--silent", "build"], cwd=client, check=True)
+        # Up to 0.6, the client has options that TypeScript 7 refuses. `npm run` would choose that.
+        missing = install(SCRIPTS)
+        assert not missing, missing
+        build = json.loads((client / "package.json").read_bytes())["scripts"]["build"]
+        path = f"{SCRIPTS / 'node_modules/.bin'}{os.pathsep}{os.environ['PATH']}"
+        environment = clean_environment(PATH=path)
+        subprocess.run(["sh", "-c", build], cwd=client, env=environment, check=True)
     return client
 
 
