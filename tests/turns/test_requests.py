@@ -2,7 +2,9 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
+from context_node.service.answers.beginning.begins import Begins
 from support.turns.outputs import AiSdk, ModelCall
 from support.turns.stories import MODEL, Chat, in_virtual_time
 
@@ -99,3 +101,25 @@ async def test_s1_a_write_with_the_key_of_an_erased_append_finds_no_turn(chat: C
     await chat.call("DELETE", "/messages/1")
 
     assert (await chat.write("A", key="key"))["error"] == "turn_ended"
+
+
+@in_virtual_time
+async def test_a_poll_behind_another_waiting_question_sleeps_until_it_is_next(chat: Chat) -> None:
+    await chat.ask("A")
+    await chat.ask("B", name="Bob")
+    await chat.ask("C", name="Cleo")
+    await chat.write("A", MODEL.answer("One."))
+    begin, attempts = Begins.begin, []
+
+    async def counted(*arguments: Any) -> Any:
+        attempts.append(arguments)
+        assert len(attempts) < 10, "The poll spins."
+        return await begin(*arguments)
+
+    with patch.object(Begins, "begin", counted):
+        poll = asyncio.create_task(chat.call("POST", "/turns", question="C", token="C", wait_s=5))
+        await asyncio.sleep(1)
+        await chat.ask("B", name="Bob")
+        await chat.write("B", MODEL.answer("Two."))
+
+        assert (await poll)["token"] == "C"

@@ -102,7 +102,7 @@ class Turns(Operations):
         def has_news() -> bool:
             if had_retriers and not live.retriers:  # The writer is alive.
                 return True
-            if live.turn is None or known is None or known.state != "running":
+            if live.turn is None or known is None or known.state not in ("running", "waiting"):
                 return not live.stray_drafts  # They end soon.
             return replace(live.turn.view, seq=known.seq) != known or not replica.leads
 
