@@ -39,6 +39,7 @@ TRACES = {
     "sql": r'\! touch "$TRACES/{}"',
 }
 """A statement that leaves a file. Each block gets one, which shows whether a test has run it."""
+LINE_LIMIT = re.compile(r'(?:splitlines\(\)\)|split\("\\n"\)\.length) <= \d+')
 DIALECTS = {"py": "python", "bash": "sh"}
 
 
@@ -56,6 +57,7 @@ class OldTests:
         _add_product(product, folder)
         _keep_libraries(source, folder)
         _keep_internals(source, folder)
+        _allow_for_traces(folder)
         self._traces.mkdir(parents=True)
         # The READMEs of the packages are behind links into the product, which must stay as it is.
         self._blocks = [block for block in manual.blocks if block.file.startswith(OF_THE_RELEASE)]
@@ -135,6 +137,17 @@ def _keep_internals(source: Path, folder: Path) -> None:
         if "node_modules" not in file.parts:
             imports = OWN_IMPORT if file.is_relative_to(previous) else INTERNAL_IMPORT
             file.write_text(imports.sub(r"\1previous.", file.read_text("utf-8")), "utf-8")
+    # The workers in this folder run as scripts, with only their own folder on the path.
+    beside_workers = folder / "tests/support/clients/previous"
+    beside_workers.unlink(missing_ok=True)
+    beside_workers.symlink_to(previous)
+
+
+def _allow_for_traces(folder: Path) -> None:
+    """Some old tests limit the lines of a block, to which its trace adds up to two."""
+    tests = *folder.glob("tests/*/test_*.py"), *(folder / TYPESCRIPT).glob("test/*.test.mjs")
+    for file in tests:
+        file.write_text(LINE_LIMIT.sub(r"\g<0> + 2", file.read_text("utf-8")), "utf-8")
 
 
 def _add_trace(file: Path, block: Block, number: int) -> None:
