@@ -49,6 +49,10 @@ def test_h10_a_checked_user_replaces_the_sender_that_a_question_claims(
     assert senders.sender_of_new(signed) == Sender(**mark or {})
 
 
+def test_a_sender_has_no_name_unless_one_is_given() -> None:
+    assert senders.sender_of_new(senders.signed(QUESTION, "ann")) == Sender("ann")
+
+
 def test_a_name_tells_two_senders_apart_only_if_both_have_one() -> None:
     others = Sender("ann", "Ann"), Sender("ann"), Sender("ann", "Anna"), Sender("bob", "Ann")
     found = [senders.are_different(other, Sender("ann", "Ann")) for other in others]

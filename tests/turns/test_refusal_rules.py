@@ -37,6 +37,7 @@ def test_a_write_reports_a_refusal_by_an_error_or_a_finish_reason(
     ("output", "draft", "has_spoken"),
     [
         (Output([WORDS]), None, True),
+        (Output([BLANK]), None, False),
         (Output([BLANK]), BLANK, False),
         (Output([WORDS]), BLANK, True),
         (Output(refusal=Refusal(503)), WORDS, True),
@@ -142,6 +143,8 @@ def left_out(*seqs: Any, tokens: int = 500) -> dict[str, Any]:
         ("filter", [*failed(1), stored(3, "assistant", text(), hidden=True)], [([1], [])]),
         ("filter", [*failed(1), stored(3, "system", text())], [([1], [])]),
         ("filter", [*failed(1), said(3)], []),
+        ("filter", [said(1, call_part("a"), kept=True), *failed(2)], [([2], [])]),
+        ("filter", [said(2, turn="q1", refused="filter")], [([2], [2])]),
         ("unknown", failed(1), []),
         ("unknown", [*failed(1), *failed(3, "unknown")], [([3], []), ([1, 3], [])]),
         ("bytes", failed(1, "bytes"), []),
@@ -172,6 +175,17 @@ def test_a_suspect_is_hidden_if_it_makes_the_difference_for_a_second_answer(
     assert trials(suspects(reason, *failed(1), *failed(3), *answered(5, **mark))) == expected
 
 
+def test_the_first_trial_brings_back_only_the_newest_exchange_that_was_left_out() -> None:
+    earlier = *failed(1), *failed(3), *failed(5), *answered(7, **left_out(1, 3, 5))
+    assert trials(suspects("filter", *earlier)) == [([1, 3], []), ([1, 3, 5], [5])]
+
+
+def test_a_refused_answer_counts_only_against_the_questions_that_its_turn_has_joined() -> None:
+    questions = map(asked, (3, 4, 5))
+    found = suspects("filter", *answered(1), *questions, failure(6, 3, "filter", joined="q4"))
+    assert trials(found) == [([3, 4], [3, 4]), ([3, 4, 5], [3, 4])]
+
+
 ONE, TWO = "https://a.example/1", "https://a.example/2"
 
 
@@ -197,6 +211,21 @@ def test_a_link_is_hidden_only_if_the_error_can_mean_no_other(
 
     assert trials(suspects("file", *earlier, own=[question], error=error)) == expected
     assert trials(suspects("filter", *earlier, own=[question], error=error)) == []
+
+
+def test_neither_an_inline_file_nor_a_link_of_the_model_is_a_suspect_for_a_dead_link() -> None:
+    inline = upload(1, "data:image/png;base64,AAAA"), said(2, turn="q1")
+    linked = upload(3, ONE), said(4, text(), {"type": "image", "url": TWO}, turn="q3")
+    assert trials(suspects("file", *inline, *linked)) == [([3], [3])]
+
+
+def test_a_request_that_is_too_large_without_an_earlier_upload_counts_against_its_own() -> None:
+    found = suspects("bytes", upload(1, ONE), failure(2, 1, "bytes"))
+
+    trial = found.next_trial(None)
+
+    assert trial == Trial((1,), NOTE, (1,), 1_000)
+    assert found.reason_against_own(trial) == "bytes"
 
 
 def test_a_refusal_counts_against_its_own_question_only_without_other_suspects() -> None:
