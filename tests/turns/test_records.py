@@ -17,6 +17,7 @@ from context_node.state.apply.turns import stop_turn_if_gone
 from context_node.state.shard.context import TOMBSTONED, ContextMeta, HistoryMeta
 from context_node.state.shard.erasures import Erasure
 from context_node.state.shard.hiding import Hidden, Hiding
+from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.turns import ASKED_MAX, LOST_TOKENS_MAX, Caller, Trial, Turn
 from context_windows.preparation.new_messages import NewMessage
 from support.turn_rules.values import (
@@ -38,7 +39,7 @@ TEXT = NewMessage("assistant", [text()])
 SHOP = Caller("shop", b"{}")
 
 
-def after_removal(old: Turn, erased: int = 0, hidden: int = 0, **fields: Any) -> Turn | None:
+def after_removal(old: Turn | None, erased: int = 0, hidden: int = 0, **fields: Any) -> Turn | None:
     """Return the record after a message of a history of four was erased or hidden."""
     history = HistoryMeta(
         erasures=(Erasure(erased, 1),) if erased else (),
@@ -60,6 +61,7 @@ def after_removal(old: Turn, erased: int = 0, hidden: int = 0, **fields: Any) ->
         ({"hidden": 3}, True),
         ({"erased": 2}, True),
         ({"erased": 4}, False),
+        ({"erased": 4, "hidden": 1}, True),
         ({"status": TOMBSTONED}, True),
     ],
 )
@@ -79,6 +81,16 @@ def test_h8_no_question_waits_that_is_gone_and_no_ended_turn_keeps_a_closed_draf
     assert after_removal(failed, hidden=1) == replace(failed, draft_seq=0)
 
 
+def test_h8_a_stopped_turn_keeps_a_draft_that_is_still_open() -> None:
+    running = turn(last_seq=4, draft_seq=4)
+    stopped = after_removal(running, hidden=1, opened=[OpenMessage(4, "m", 0)])
+    assert stopped == replace(running, state="stopped")
+
+
+def test_h8_an_erasure_in_a_chat_without_a_turn_makes_none() -> None:
+    assert after_removal(None, erased=1) is None
+
+
 def test_an_ended_turn_takes_no_write_and_says_how_it_has_ended() -> None:
     with pytest.raises(TurnEnded) as refusal:
         next_step(turn(state="abandoned"), [TEXT], Change())
@@ -91,6 +103,17 @@ def test_a_record_has_a_limit_on_its_lost_writers_and_its_asked_calls() -> None:
     assert turn(lost_tokens=lost).after("abandon").lost_tokens == (*lost[1:], "token")
     assert turn(token="").after("abandon").lost_tokens == turn().after("stop").lost_tokens == ()
     assert turn(asked=asked, undecided=("a",)).remembering(None).asked == (*asked[1:], "a")
+
+
+@pytest.mark.parametrize("state", ["completed", "length", "stopped"])
+def test_a_backup_keeps_the_record_of_a_turn_that_cannot_go_on(state: str) -> None:
+    assert turn(state=state).as_copy() == turn(state=state)
+
+
+def test_h10_neighbouring_questions_with_one_key_wait_for_one_turn() -> None:
+    second, third = replace(B, seq=4), replace(B, seq=6)
+    other = replace(C, seq=5)
+    assert turn(waiting=(B, second, other, third)).batches == [(B, second), (other,), (third,)]
 
 
 def test_a_question_keeps_its_request_when_it_waits_for_the_next_turn() -> None:
@@ -175,6 +198,8 @@ def test_h12_another_writer_keeps_a_draft_up_to_its_last_tool_part_that_may_have
     unknown = tool("a", "output-error", errorText=calls.TEXTS["unknown"])
     assert (kept.parts, kept.source) == (ui(text(), unknown).parts, None)
     assert steps.finished_part_of(draft, turn()) == replace(ui(), open=False)
+    streaming = ui(tool("a", "input-streaming"))
+    assert steps.finished_part_of(streaming, turn(started=None)) == replace(ui(), open=False)
     assert steps.finished_part_of(TEXT, turn()) == NewMessage("assistant", [text("")])
 
 
@@ -183,6 +208,7 @@ def test_h12_another_writer_keeps_a_draft_up_to_its_last_tool_part_that_may_have
     [
         ({"started": ("b",)}, {"look", "pay"}),
         ({"started": ()}, {"look"}),
+        ({"started": None}, {"look", "pay"}),
         ({"started": None, "state": "abandoned"}, {"look"}),
         ({"started": None, "draft_seq": 5}, {"look", "pay", "send"}),
     ],
@@ -195,6 +221,13 @@ def test_h12_a_tool_is_uncertain_if_its_outcome_is_unknown_or_it_may_be_running(
     messages = [said(2, call_part("a", "look")), unknown, said(4, call_part("b")), sending]
 
     assert orphans.uncertain_tools(messages, turn(calls=("b",), **fields)) == uncertain
+
+
+def test_h12_a_call_that_is_not_among_the_messages_counts_as_a_tool_without_a_name() -> None:
+    unknown = stored(3, "tool", result_part("a"), marks={"outcomes": {"a": "unknown"}})
+
+    assert orphans.uncertain_tools([unknown], turn()) == {""}
+    assert orphans.uncertain_tools([], turn(calls=("a",), started=None)) == {""}
 
 
 def test_h12_an_orphan_says_whose_it_is_and_whether_it_waits() -> None:

@@ -16,7 +16,7 @@ from context_node.state.api.answers import LEASE_S
 from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import CAUSE, ERROR, Marks
 from context_node.state.api.turns import ToolCall
-from context_node.state.shard.turns import Caller, Turn
+from context_node.state.shard.turns import WAITING_MAX, Caller, Turn
 from context_windows.preparation.new_messages import NewMessage
 from support.turn_rules.values import A, B, C, calling, result, tool, turn, ui
 
@@ -55,6 +55,24 @@ def test_the_calls_of_a_draft_count_once_it_is_final_or_paused() -> None:
 
     assert next_step(turn(), [draft], Change()).turn.calls == ()
     assert next_step(turn(), [draft], Change(pause=["a"])).turn.calls == ("a",)
+
+
+def test_the_messages_before_a_draft_are_final() -> None:
+    step = next_step(turn(), [calling("a"), ui()], Change())
+    assert step.turn.calls == ("a",)
+
+    step = next_step(turn(), [calling("a"), result("a"), ui()], Change())
+    assert len(step.messages) == 2 and step.new_draft and step.new_draft.id == "m"
+
+
+def test_a_result_is_stored_while_another_call_is_open() -> None:
+    step = next_step(turn(calls=("a", "b")), [result("a")], Change())
+    assert (step.messages, step.new_draft) == ([replace(result("a"), metadata={"turn": "A"})], None)
+
+
+def test_h11_a_cut_response_starts_none_of_the_calls_that_its_writer_names() -> None:
+    step = written(turn(), Store(Output([calling("a")], ["length"], start=["a"])))
+    assert (step.turn.state, step.turn.calls, step.turn.started) == ("length", (), ())
 
 
 def test_h10_a_question_joins_a_turn_only_between_two_steps() -> None:
@@ -96,6 +114,16 @@ def test_h11_a_pause_asks_about_each_guarded_tool_part_that_has_not_started() ->
     states = [each.state for each in tool_parts.among(step.messages[0].parts)]
     assert states == [*["input-available"] * 2, "approval-requested", "input-available"]
     assert (step.turn.undecided, step.turn.started) == (("c",), ("a", "b"))
+
+
+def test_h11_a_pause_keeps_the_earlier_steps_and_waits_for_each_approval_by_its_id() -> None:
+    asking = tool("b", "approval-requested", approval={"id": "x"})
+
+    step = written(turn(), Pause(Output([TEXT, ui(tool("a"), asking)]), ["a", "b"]))
+
+    asked = tool("a", "approval-requested", approval={"id": "a"})
+    assert [message.parts for message in step.messages] == [TEXT.parts, ui(asked, asking).parts]
+    assert step.turn.undecided == ("a", "x")
 
 
 def test_h11_a_tool_part_that_a_pause_names_has_not_run() -> None:
@@ -278,3 +306,4 @@ def test_a_record_from_a_backup_must_fit_its_history() -> None:
     old = turn(last_seq=2, draft_seq=2)
     wrong = replace(old, waiting=(B,)), replace(old, draft_seq=1), replace(old, waiting=(A,) * 65)
     assert [each.is_valid(2) for each in (old, *wrong)] == [True, False, False, False]
+    assert replace(old, waiting=(A,) * WAITING_MAX).is_valid(2)

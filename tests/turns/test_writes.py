@@ -204,6 +204,31 @@ def test_results_for_the_tool_parts_of_a_draft_become_a_save_of_that_draft() -> 
     assert [*map(writes.needs_draft, (output, Output(), Output([TEXT])))] == [True, True, False]
 
 
+def test_a_draft_stays_open_after_the_result_of_its_last_tool_part() -> None:
+    situation = Situation(turn(), draft=replace(ui(tool("a")), open=False))
+
+    (save,), change = writes.of_store(Store(Output([result("a")])), situation)
+
+    assert (save.open, change.ending) == (True, None)
+
+
+def test_h11_no_kind_of_write_gives_a_new_call_the_id_of_an_open_one() -> None:
+    situation, output = Situation(turn(calls=("a",))), Output([calling("a")])
+
+    assert writes.of_store(Store(output), situation).messages == [calling("a-2")]
+    assert writes.of_pause(Pause(output, []), situation).messages == [calling("a-2")]
+    assert writes.of_end(End(output, "stopped"), situation).messages == [calling("a-2")]
+
+
+def test_h11_a_cut_response_ends_its_turn_even_if_it_names_a_call_that_lacks_approval() -> None:
+    store = Store(Output([calling("a")], ["length"], start=["a"]))
+    assert writes.of_store(store, Situation(turn(guarded=("pay",)))).change.ending == "length"
+
+
+def test_an_answer_that_its_writer_ends_as_cut_gets_no_finish_reason_of_a_provider() -> None:
+    assert writes.of_end(End(Output([TEXT]), "length"), Situation(turn())).messages == [TEXT]
+
+
 def test_a_write_without_messages_keeps_the_text_so_far() -> None:
     situation = Situation(turn(), draft=TEXT)
 
