@@ -98,6 +98,16 @@ def test_new_marks_replace_the_old_ones_and_leave_the_apps_metadata() -> None:
     assert marks.marks_of(turn()) == {"turn": "A"}
 
 
+def test_a_mark_does_not_change_the_format_in_which_a_message_came() -> None:
+    bare = NewMessage("user", [text()])
+    named = {"format": "openai", "members": {"name": "Ann"}}
+    forms = bare, replace(bare, id="q"), replace(bare, source=named)
+
+    sources = [marks.with_fields(message, {"turn": "A"}).source for message in forms]
+
+    assert sources == [{"format": "openai"}, None, named]
+
+
 def test_a_stored_message_is_saved_again_with_its_id_and_its_files() -> None:
     message = stored(2, "user", text(), marks={"topic": "weather"}, id="q", file_key="key")
 
@@ -105,6 +115,13 @@ def test_a_stored_message_is_saved_again_with_its_id_and_its_files() -> None:
     assert said(2).as_new() == NewMessage("assistant", [text()])
     assert (message.name, said(2).name) == ("q", "seq-2")
     assert message.body.startswith(b'{"seq":2')
+
+
+def test_a_stored_message_is_saved_again_with_its_source_only_if_that_fits_its_parts() -> None:
+    named = {"format": "openai", "members": {"name": "Ann"}}
+
+    assert stored(2, "user", text(), source=named).as_new().source == named
+    assert stored(2, "user", text(), source={"format": "unknown"}).as_new().source is None
 
 
 def test_only_the_nodes_own_result_has_an_outcome() -> None:
@@ -148,6 +165,7 @@ def test_h11_a_result_answers_one_call_and_only_an_unknown_one_stays_open() -> N
     assert (unknown.role, unknown.open, denied.open) == ("tool", True, False)
     assert (denied.parts[0]["output"], denied.metadata) == ("No.", {"outcomes": {"a": "denied"}})
     assert unknown.parts[0]["output"] == calls.TEXTS["unknown"]
+    assert calls.result_ids(unknown.parts) == ["a"]
 
 
 def test_h11_a_decision_counts_only_for_a_tool_part_that_waits_for_one() -> None:
@@ -173,6 +191,22 @@ def test_h11_a_late_result_replaces_the_error_of_the_last_tool_part_with_its_id(
     paid = tool("a", "output-available", output="Paid")
     assert message == ui(earlier, paid, tool("b", "output-error", errorText="Down"))
     assert tool_parts.results_in(message.parts, "ab") == [result_part("a"), error]
+
+
+def test_the_output_for_the_model_moves_with_a_result() -> None:
+    short = {"modelOutput": {"type": "text", "value": "OK"}}
+    result = result_part("a") | short
+
+    message = tool_parts.with_results(ui(tool("a")), [result])
+
+    assert message == ui(tool("a", "output-available", output="Paid", **short))
+    assert tool_parts.results_in(message.parts, ["a"]) == [result]
+
+
+def test_a_new_result_does_not_inherit_the_files_of_the_one_that_it_replaces() -> None:
+    large = tool("a", "output-available", output="Half", preliminary=True, wholeResults=[{}])
+    message = tool_parts.with_results(ui(large), [result_part("a")])
+    assert message == ui(tool("a", "output-available", output="Paid"))
 
 
 def test_h11_a_resumed_draft_waits_again_for_the_tool_parts_that_its_ending_has_closed() -> None:

@@ -61,6 +61,7 @@ def test_h11_what_a_request_for_a_stored_question_gets(
     [
         ([TEXT], [], "completed"),
         ([TEXT], ["PROHIBITED_CONTENT"], "failed"),
+        ([TEXT], ["content-filter"], "failed"),
         ([TEXT], ["model_length"], "length"),
         ([TEXT], ["never_heard"], "completed"),
         ([REASONING], ["never_heard"], "failed"),
@@ -89,7 +90,9 @@ def test_h11_the_model_hears_of_arguments_that_are_no_json_object(arguments: str
     answer, result = verdict.messages
     assert (verdict.ending, answer.parts[0]["input"]) == (None, {})
     assert answer.metadata["broken_arguments"] == {"c": arguments}
-    assert "was not run" in result.parts[0]["output"]
+    assert "was not run, because its arguments" in result.parts[0]["output"]
+    assert result.parts[0]["tool_call_id"] == "c"
+    assert result.metadata == {"outcomes": {"c": "rejected"}}
 
 
 def test_each_finish_reason_has_one_meaning() -> None:

@@ -70,3 +70,9 @@ def test_the_last_calls_are_those_of_the_last_step_that_the_provider_has_not_fin
 def test_a_message_of_another_shape_is_refused(message: Any) -> None:
     with pytest.raises(InvalidRequest):
         browser.check_shape(message)
+
+
+def test_a_question_may_have_a_file_without_a_name() -> None:
+    file = {"type": "file", "mediaType": "image/png", "url": "data:,"}
+    message = {"id": "q", "role": "user", "parts": [text(), file]}
+    assert browser.question_of(browser.check_shape(message), "c") == message

@@ -290,6 +290,7 @@ def test_h11_each_open_call_has_its_own_id_and_its_result_finds_it() -> None:
     assert judge([calling("a", "a")], (), ["a"]).messages == [calling("a-2", "a-3")]
     results = judge([result("a")] * 3, (), ["a", "a-10", "a-9", "a-b", "b-2"]).messages
     assert results == [result("a"), result("a-9"), result("a-10")]
+    assert judge([result("call-a")], (), ["call-a-2"]).messages == [result("call-a-2")]
     (message,) = judge([ui(asking)], (), (), asked=["x"]).messages
     assert message == ui(asking | {"approval": {"id": "x-2", "originalId": "x"}})
     assert judge([ui(asking)], (), ()).messages == [ui(asking)]
@@ -312,17 +313,23 @@ def test_a_finish_reason_is_kept_if_it_says_more_than_the_ending(
     assert (first, last.metadata) == (TEXT, metadata)
 
 
+def test_the_usual_finish_reason_of_a_response_with_calls_is_not_kept() -> None:
+    assert judge([calling("a")], ["tool_calls"], ()) == Verdict([calling("a")])
+
+
 def test_a_providers_bare_error_is_noted_for_whoever_runs_the_app() -> None:
     verdict = judge([TEXT, TEXT], ["error"], ())
 
     assert (verdict.ending, verdict.is_rejected) == ("failed", True)
     assert verdict.messages[-1].metadata["error_cause"].endswith("finish reason error.")
+    assert judge([TEXT], ["error"], ()).messages == verdict.messages[1:]
     assert judge([calling("a")], ["never_heard"], ()).ending == "failed"
 
 
 def test_the_only_reasoning_of_a_finished_response_comes_first() -> None:
     assert judge([TEXT, REASONING], ["stop"], ()) == Verdict([REASONING, TEXT], "completed")
-    for messages in [REASONING, TEXT, REASONING], [result("a"), REASONING]:
+    twice = [REASONING, TEXT, REASONING], [TEXT, REASONING, REASONING]
+    for messages in *twice, [result("a"), REASONING]:
         assert judge(messages, ["stop"], ["a"]).messages == messages
 
 
@@ -350,3 +357,21 @@ def test_the_arguments_of_a_call_are_stored_as_an_object(sent: Any, arguments: A
         return NewMessage("assistant", [call_part("a") | {"input": value}])
 
     assert judge([with_input(sent)], (), ()) == Verdict([with_input(arguments)])
+
+
+def test_the_arguments_of_anthropics_call_are_parsed_but_not_the_text_of_a_custom_tool() -> None:
+    use = {"type": "tool_use", "id": "a", "name": "pay", "input": '{"to": 1}'}
+    custom = call_part("b") | {"input": "print(1)", "custom": True}
+
+    verdict = judge([NewMessage("assistant", [use, custom])], ["tool_use"], ())
+
+    assert verdict == Verdict([NewMessage("assistant", [use | {"input": {"to": 1}}, custom])])
+
+
+def test_h11_one_call_whose_arguments_break_off_cuts_the_whole_response() -> None:
+    parts = [call_part("a") | {"input": '{"to": "A'}, call_part("b") | {"input": "[1]"}]
+    assert judge([NewMessage("assistant", parts)], (), ()).ending == "length"
+
+
+def test_a_response_that_ends_with_reasoning_and_has_no_finish_reason_is_stored() -> None:
+    assert judge([REASONING], (), ()) == Verdict([REASONING])
