@@ -168,6 +168,13 @@ def test_h11_a_result_answers_one_call_and_only_an_unknown_one_stays_open() -> N
     assert calls.result_ids(unknown.parts) == ["a"]
 
 
+def test_h11_a_tool_part_and_a_separate_call_with_the_same_id_are_kept_apart() -> None:
+    call = {"type": "tool-call", "toolCallId": "a", "toolName": "pay", "input": {}}
+
+    assert ToolPart.of(call) is None
+    assert calls.open_calls((), [call, tool("a", "output-available", output="Paid")]) == ("a",)
+
+
 def test_h11_a_decision_counts_only_for_a_tool_part_that_waits_for_one() -> None:
     asking = ToolPart.of(tool("a", "approval-requested", approval={"id": "x"}))
     assert asking is not None
