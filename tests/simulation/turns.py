@@ -14,7 +14,7 @@ from simulation.validator import Validator
 from simulation.world import World
 from support.api.memory_http import MemoryHttp
 from support.random_chats.chats import RandomChat
-from support.random_chats.turn_reference import Broken
+from support.random_chats.rules import Broken
 
 CHATS = 3
 TICK_S = 0.1

@@ -1,32 +1,78 @@
-"""Random users and workers break no rule of turns (H10, H11, H12); see
-`support.random_chats`."""
+"""Random users, staff and workers break no rule of a chat; see `support.random_chats`."""
 
+from collections import Counter
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
 from context_node.service.answers.live import drafts
 from support.machine.effort import seeds
 from support.nodes.in_process import run
+from support.random_chats.known_faults import KNOWN_FAULTS
 from support.random_chats.sites import play_on_one_node, play_on_three_nodes
+from support.random_chats.uses import all_uses
 
 pytestmark = pytest.mark.generated
 
-ROUNDS = 150
+ROUNDS, SEEDS_MAX = 150, 100
+
+QUICK_SEEDS = 15, 23, 29, 44, 45, 55, 62
+"""Those of `make test`. Of the first hundred, these reach the most branches of the code of turns."""
+
+NOT_OF_ONE_CHAT = {
+    "remember": "A profile belongs to a user. tests/mixed/test_across_chats.py generates those.",
+    "forget": "The same.",
+    "addUsage": "It counts a model's call that belongs to no chat.",
+    "restoreContext": "It is a part of a restore, which the chats meet as a whole.",
+}
+"""The routes that write, and that a random chat need not use."""
 
 
-def test_h10_h11_a_short_random_chat_keeps_the_rules(tmp_path: Path) -> None:
-    seen = play_on_one_node(tmp_path, 7, 60)
+@cache
+def played(seed: int) -> Counter[str]:
+    with TemporaryDirectory() as folder:
+        return play_on_one_node(Path(folder), seed, ROUNDS)
 
-    assert {"begin: waiting", "write: completed", "write: stopped"} <= seen.keys()
-    assert {"start_tools", "decision: running", "result: unknown", "late result"} <= seen.keys()
-    assert {"takeover", "restore"} <= seen.keys()
+
+@pytest.mark.parametrize("seed", QUICK_SEEDS)
+def test_h8_h10_h11_w3_w11_a_random_chat_keeps_the_rules(seed: int) -> None:
+    assert played(seed)["step"]
+
+
+def test_random_chats_use_every_route_and_every_kind_of_request() -> None:
+    """If this fails for a new feature, give it an action and a rule in `support.random_chats`."""
+    unused = all_uses() - NOT_OF_ONE_CHAT.keys()
+    assert NOT_OF_ONE_CHAT.keys() <= all_uses()
+
+    # If a change of the actions makes the quick seeds miss something, more seeds are played.
+    for seed in (*QUICK_SEEDS, *range(40)):
+        if not (unused := unused - played(seed).keys()):
+            break
+
+    assert not unused
+
+
+@pytest.mark.xfail(raises=LookupError, reason="The node has this fault.")
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=() if fault.seed in QUICK_SEEDS else pytest.mark.slow)
+        for name, fault in KNOWN_FAULTS.items()
+    ],
+)
+def test_random_chats_do_not_meet_a_known_fault(name: str) -> None:
+    """If a change of the actions makes a fault's seed miss it, other seeds are played."""
+    for seed in (KNOWN_FAULTS[name].seed, *range(SEEDS_MAX)):
+        if played(seed)[f"known fault: {name}"]:
+            raise LookupError(f"found by seed {seed}")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(40))
-def test_h10_h11_random_chats_keep_the_rules_in_every_format(tmp_path: Path, seed: int) -> None:
-    play_on_one_node(tmp_path, seed, ROUNDS)
+@pytest.mark.parametrize("seed", seeds(100))
+def test_h10_h11_many_random_chats_keep_the_rules(seed: int) -> None:
+    assert played(seed)["step"]
 
 
 @pytest.mark.slow

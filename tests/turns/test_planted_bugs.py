@@ -98,6 +98,30 @@ BUGS = {
         "if stepped.window is not None and stepped.window.version > version:",
         "if False:",
     ),
+    "a member stops the owner's answer": Bug(
+        "OTHERS",
+        0,
+        'is_owner_free = stop.user == "" and not waiting',
+        "is_owner_free = not waiting",
+    ),
+    "a withdrawal brings cleared calls back": Bug(
+        "RETURNED",
+        0,
+        "return answer[-1].seq <= hiding.cleared_seq",
+        "return False",
+    ),
+    "rejecting one person's question hides another's": Bug(
+        "OTHERS",
+        0,
+        "[each for each in asked if not senders.is_foreign(each, question)]",
+        "asked",
+    ),
+    "one person's definition lifts a need for everybody": Bug(
+        "UNAPPROVED",
+        0,
+        "has_members=ref.has_members)",
+        "has_members=False)",
+    ),
     "a regeneration copies nothing": Bug(
         "PAGE",
         0,
@@ -132,8 +156,8 @@ def test_the_source_has_the_code_that_a_planted_bug_replaces(name: str) -> None:
 
 def broken_rule(seed: int) -> str | None:
     # A bug must be planted before the node's modules are imported.
+    from support.random_chats.rules import Broken
     from support.random_chats.sites import play_on_one_node
-    from support.random_chats.turn_reference import Broken
 
     with TemporaryDirectory() as folder:
         try:

@@ -1,4 +1,4 @@
-"""The rules of tool calls (H11), as tools and people observe them. It imports nothing of the node.
+"""The rules of tool calls (H11), as tools and people observe them.
 
 Every tool has a side effect. A worker reports each to `CallReference.start`, which checks it at
 once. `CallReference.check` compares that with the results that the chat has after a round.
@@ -8,15 +8,15 @@ import json
 from collections import Counter
 from dataclasses import dataclass
 
-from support.random_chats.turn_reference import (
+from support.random_chats.rounds import Round, Writer
+from support.random_chats.rules import require
+from support.random_chats.snapshots import (
     CANCELLED,
     Message,
-    Round,
     Snapshot,
-    Writer,
     of_kind,
-    require,
     words_in,
+    words_in_window,
 )
 
 
@@ -33,6 +33,8 @@ class Call:
     is_whole: bool = True
     """Whether its response has ended well, and its arguments can be read."""
     needs_approval: bool = False
+    is_guarded: bool = False
+    """Whether the chat knows of that need, so that the worker does not judge the call itself."""
     was_paused: bool = False
     is_approved: bool = False
     """Whether a person has sent an approval."""
@@ -40,6 +42,8 @@ class Call:
     """The decision that the node has acknowledged."""
     runner: Writer | None = None
     """Who has started it."""
+    may_lose_result: bool = False
+    """Whether the chat was deleted while it ran, which seals the place of its result."""
     result: str = ""
     """The word that its tool has returned."""
     request: tuple[str, int] | None = None
@@ -62,6 +66,10 @@ class CallReference:
         self._cancelled: set[str] = set()
         """The calls that were cancelled. A retry may have run them since, on another branch."""
         self._reported: list[Call] = []
+
+    @property
+    def has_guarded(self) -> bool:
+        return any(call.is_guarded and not call.result for call in self.calls.values())
 
     def start(self, call: Call, writer: Writer, arguments: object) -> None:
         """A tool begins to run with these arguments. Raises `Broken`."""
@@ -102,6 +110,9 @@ class CallReference:
 
     def check(self, old: Snapshot, new: Snapshot, sent: Round, copied: int) -> None:
         """End the round. The first `copied` messages come from a fork. Raises `Broken`."""
+        if old.is_deleted or new.is_deleted:
+            for call in self.calls.values():
+                call.may_lose_result = True
         if not sent.purges:
             known = {(each.seq, each.tool_parts, each.ending) for each in old.messages}
             for message in new.messages[copied:]:
@@ -114,7 +125,7 @@ class CallReference:
                     self._check_window(writer, window)
             self._check_reported(new)
         removes = sent.regenerated or sent.edited or sent.erased or sent.hidden or sent.cleared
-        if removes or sent.switches or sent.purges:
+        if removes or sent.switches or sent.purges or sent.partial or sent.rewrites:
             self.begin_epoch()
         self._epochs.append(self._epoch)
         self._reported = []
@@ -122,7 +133,9 @@ class CallReference:
 
     def _check_results(self, new: Snapshot, message: Message, sent: Round, copied: int) -> None:
         """A result is the only one of its own call, and an ending leaves no call without one."""
-        path = new.path(message.seq)
+        if message.is_kept:
+            return
+        path = [each for each in new.path(message.seq) if not each.is_kept]
         if any(each.is_erased for each in path):  # It may have been a call or a result.
             return
         waiting: dict[str, tuple[Call, Message]] = {}
@@ -157,7 +170,7 @@ class CallReference:
 
     def _check_window(self, writer: Writer, window: object) -> None:
         """A window makes up a result for a call that has none, which must be true too."""
-        made = {*of_kind(words_in(window), "c")}
+        made = {*of_kind(words_in_window(window), "c")}
         may_be_cancelled = made - (self._started - self._cancelled)
         count = json.dumps(window).count(CANCELLED)
         sentence = f"{writer.token} reads that {count} of {sorted(made)} were cancelled"
@@ -168,7 +181,7 @@ class CallReference:
             # An erasure may have taken the call, or the place of its result.
             later = new.messages[min(new.seqs_of(call.word), default=0) :]
             is_erased = not new.seqs_of(call.word) or any(each.is_erased for each in later)
-            is_kept = new.seqs_of(call.result) or is_erased
+            is_kept = new.seqs_of(call.result) or is_erased or call.may_lose_result
             require(is_kept, "LATE", f"the result {call.result} of {call.word} is lost")
 
 

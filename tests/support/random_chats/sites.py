@@ -21,6 +21,7 @@ from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import Clock, NodeLife, options
 from support.random_chats.chats import RandomChat
+from support.random_chats.uses import uses_in
 
 
 class OneNode:
@@ -30,11 +31,14 @@ class OneNode:
 
     def __init__(self, folder: Path, random: Random) -> None:
         self._folder, self._random, self._backups = folder, random, 0
+        self._clock = Clock()
+        self.used = Counter[str]()
+        """How often each route and each field of a turn's requests was used with success."""
 
     async def start(self) -> None:
         """Start a node with an empty volume."""
         settings = options(self._folder / f"node-{self._backups}", shards=1)
-        node = NodeLife(settings, random_bytes=self._random.randbytes, make_worker=InlineWorker)
+        node = NodeLife(settings, self._clock, self._random.randbytes, InlineWorker)
         self._node = await node.start()
         self._http = MemoryHttp(node.service)
 
@@ -55,15 +59,24 @@ class OneNode:
         go_back()
         chat.seen["restore"] += 1
         if self._random.random() < 0.5:
-            await chat.play_round(chat.crash)
+            await chat.play_round(chat.people.crash)
 
     async def send(self, method: str, path: str, body: Any, key: str | None) -> tuple[int, Any]:
         for _ in range(self._random.choice((0, 0, 3, 10, 30))):  # Vary the order of requests.
             await asyncio.sleep(0)
-        return await self._http.send(method, path, body, key)
+        status, response = await self._http.send(method, path, body, key)
+        if method != "GET" and status < 300:
+            self.used.update(uses_in(method, path, body))
+        return status, response
 
     async def tick(self) -> None:
         await asyncio.sleep(drafts.TICK_S)
+
+    async def wait_s(self, seconds: int) -> None:
+        for _ in range(seconds):
+            self._clock.now_ms += 1_000
+            await self._node.flush_all()
+            await self._node.node.expiry.round()
 
     async def disturb(self) -> None:
         if (dice := self._random.random()) < 0.01:
@@ -93,7 +106,7 @@ def play_on_one_node(folder: Path, seed: int, rounds: int) -> Counter[str]:
             await chat.finish()
         finally:
             await site.kill()
-        seen.update(chat.seen + chat.calls.seen)
+        seen.update(chat.seen + chat.calls.seen + site.used)
 
     preload()  # Otherwise a thread loads them, in real time.
     with _slow_reads(Random(seed)):

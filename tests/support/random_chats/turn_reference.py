@@ -1,250 +1,31 @@
-"""The rules of turns (H10), as users and workers can observe them. It imports nothing of the node.
+"""The rules of turns (H10), as users and workers can observe them."""
 
-A run is a series of *rounds*, each of a few concurrent requests. The workload notes in a `Round`
-what it has sent and what it was told. `Reference.check` then compares the chat before and after.
-
-Every text is a *word* that occurs nowhere else, so a search finds it in any format. Its second
-letter tells whether it is a question, an answer, a call, a result, or a *note*, which the app
-appends without a turn. `call_reference.py` has the rules of tool calls.
-"""
-
-import json
-import re
 from collections import Counter
-from collections.abc import Iterable
-from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any, Literal
 
-Json = dict[str, Any]
-Kind = Literal["q", "a", "c", "r", "n"]
-TurnRule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
-StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE", "EFFECTS"]
-Rule = TurnRule | StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING"]
-
-FINAL = "completed", "length", "stopped"
-"""The endings after which only a regeneration asks the model again."""
-
-BROKEN = "failed", "abandoned", "step_limit"
-"""The endings that a retry may replace."""
-
-CANCELLED = "It was cancelled."
-
-_WORD = re.compile(r"z[qacrn]\d+x")
+from support.random_chats.rounds import Origin, Question, Round, Writer
+from support.random_chats.rules import require
+from support.random_chats.snapshots import (
+    FINAL,
+    Snapshot,
+    id_of,
+    of_kind,
+    words_in_window,
+    words_of,
+)
 
 
-class Broken(AssertionError):
-    """A rule is broken. The message begins with its name."""
-
-
-def require(condition: object, rule: Rule, sentence: str) -> None:
-    if not condition:
-        raise Broken(f"{rule}: {sentence}")
-
-
-def words_in(value: object) -> list[str]:
-    return _WORD.findall(json.dumps(value))
-
-
-def of_kind(words: Iterable[str], kinds: str) -> list[str]:
-    return [word for word in words if word[1] in kinds]
-
-
-@dataclass(frozen=True, slots=True)
-class ToolPart:
-    """A call, a result, or both, as in a UI message."""
-
-    id: str
-    call: str = ""
-    """The call's word."""
-    result: str = ""
-    """The result's word. If no tool has returned it: `cancelled`, `unknown` or `not run`."""
-
-    @classmethod
-    def parse(cls, part: Json) -> ToolPart | None:
-        if part["type"] == "tool_call":
-            return cls(part["tool_call_id"], call=part["name"])
-        if part["type"] == "tool_use":
-            return cls(part["id"], call=part["name"])
-        if part["type"] == "tool_result":
-            return cls(part.get("tool_call_id") or part["tool_use_id"], result=_result_in(part))
-        if "toolCallId" in part:
-            result = _result_in(part) if part["state"].startswith("output-") else ""
-            return cls(part["toolCallId"], part["type"].removeprefix("tool-"), result)
-        return None
-
-
-@dataclass(frozen=True, slots=True)
-class Message:
-    seq: int
-    parent: int
-    words: tuple[str, ...]
-    tool_parts: tuple[ToolPart, ...]
-    turn: str | None
-    joined: str | None
-    regeneration: str | None
-    ending: str | None
-    is_unfinished: bool
-    is_erased: bool
-    is_hidden: bool
-    stored: Json = field(compare=False)
-
-    @classmethod
-    def parse(cls, stored: Json) -> Message:
-        seq, marks = stored["seq"], stored.get("metadata", {})
-        return cls(
-            seq,
-            stored.get("parent", seq - 1),
-            tuple(words_in(stored["parts"])),
-            tuple(filter(None, map(ToolPart.parse, stored["parts"]))),
-            marks.get("turn"),
-            marks.get("joined"),
-            marks.get("regenerate"),
-            marks.get("ending"),
-            "unfinished" in marks,
-            "erased" in stored,
-            "hidden" in stored,
-            stored,
-        )
-
-
-@dataclass(frozen=True)
-class Snapshot:
-    """A chat between two rounds."""
-
-    messages: tuple[Message, ...] = ()
-    """All branches, by seq."""
-    head: int = 0
-    state: str = ""
-    """The state of the newest turn."""
-    version: int = 0
-    turn_seq: int = 0
-    """The newest message of the newest turn."""
-
-    @cached_property
-    def page(self) -> list[Message]:
-        return self.path(self.head)
-
-    @cached_property
-    def questions(self) -> dict[str, int]:
-        """The seq of each question on the page."""
-        return {word: each.seq for each in self.page for word in of_kind(each.words, "q")}
-
-    @cached_property
-    def added(self) -> dict[str, int]:
-        """The seq of each question and note on the page."""
-        return {word: each.seq for each in self.page for word in of_kind(each.words, "qn")}
-
-    @property
-    def broken_turn(self) -> str | None:
-        """The turn whose broken answer ends the page, if any."""
-        return self.page[-1].turn if self.page and self.page[-1].ending in BROKEN else None
-
-    def path(self, seq: int) -> list[Message]:
-        path = []
-        while seq:
-            path.append(self.messages[seq - 1])
-            seq = path[-1].parent
-        return path[::-1]
-
-    def seqs_of(self, word: str) -> list[int]:
-        return [each.seq for each in self.messages if word in each.words]
-
-    def __str__(self) -> str:
-        lines = [f"head {self.head}, {self.state}"]
-        for each in self.messages:
-            flags = {"unfinished": each.is_unfinished, "erased": each.is_erased}
-            notes = [each.turn, each.ending, *[name for name in flags if flags[name]]]
-            notes += ["hidden"] * each.is_hidden
-            notes += [f"{part.id}: {part.result or 'open'}" for part in each.tool_parts]
-            lines.append(
-                f"{each.seq} < {each.parent}: {' '.join(each.words)} {[*filter(None, notes)]}"
-            )
-        return "\n".join(lines)
-
-
-@dataclass(eq=False)
-class Writer:
-    """One token, from the moment at which the node has given it a turn."""
-
-    token: str
-    question: str
-    first_seq: int
-    seq: int
-    """Its newest message that a response has named."""
-    regeneration: str = ""
-    read: frozenset[str] = frozenset()
-    """The words of its newest window."""
-    results: list[str] = field(default_factory=list)
-    """The results that it has stored while it was running."""
-    fence: int | None = None
-    """The chat's last seq when its turn was certainly over."""
-    may_be_stopped: bool = False
-    has_taken_over: bool = False
-    is_withdrawn: bool = False
-    """Whether a clear or an erasure may have taken its messages."""
-
-
-@dataclass(frozen=True, slots=True)
-class Origin:
-    """How a word of a model or a tool came about."""
-
-    writer: Writer
-    read: frozenset[str]
-    is_late: bool
-    """Whether it was made after its writer's fence."""
-
-    @property
-    def causes(self) -> set[str]:
-        """The words that must precede it in every window: all that its model had read."""
-        return {self.writer.question, *of_kind(self.read, "qacr")}
-
-
-@dataclass
-class Round:
-    """What was sent and told in one round. Questions are named by their words."""
-
-    asked: list[str] = field(default_factory=list)
-    noted: list[str] = field(default_factory=list)
-    edited: list[str] = field(default_factory=list)
-    regenerated: list[tuple[str, str]] = field(default_factory=list)
-    """Each question that was given to the model again, with the name of that regeneration."""
-    interrupts: bool = False
-    """Whether a user did something that may stop a turn."""
-    stops_all: bool = False
-    stopped: list[str] = field(default_factory=list)
-    """The questions that a stop has named."""
-    switches: bool = False
-    cleared: int = 0
-    erased: list[int] = field(default_factory=list)
-    hidden: list[int] = field(default_factory=list)
-    purges: bool = False
-    begun: list[Writer] = field(default_factory=list)
-    retried: list[str] = field(default_factory=list)
-    """The stored questions that got a turn without a regeneration."""
-    polled: list[Writer] = field(default_factory=list)
-    """Those of `begun` whose request only waited."""
-    windows: list[tuple[Writer, int, Json]] = field(default_factory=list)
-    """Each window that a model got, with the seq of its draft."""
-    stored: list[tuple[str, str | None]] = field(default_factory=list)
-    """Each word whose write was acknowledged, with the ending of that write."""
-    answered: list[tuple[str, list[str]]] = field(default_factory=list)
-    """Each question whose sender got a completed answer, with the words of that answer."""
-    told_stopped: list[Writer] = field(default_factory=list)
-    is_unsure: bool = False
-    """Whether a request had no response, and was sent again."""
-
-
-class Reference:
+class TurnReference:
     """Checks one chat. With `has_faults`, leaders may die at any time."""
 
-    def __init__(self, has_faults: bool) -> None:
+    def __init__(self, has_faults: bool, questions: dict[str, Question]) -> None:
         self.now = Snapshot()
         self.round = Round()
         self.origins: dict[str, Origin] = {}
         self.has_strays = False
         """Whether a request without a response may still arrive."""
-        self._has_faults = has_faults
+        self._has_faults, self._questions = has_faults, questions
+        self._unread: set[str] = set()
+        """The questions that a model may have missed, because they were hidden or left out."""
         self._writers: list[Writer] = []
         self._erased: set[str] = set()
         self._stored: set[str] = set()
@@ -258,12 +39,17 @@ class Reference:
         self._cleared = 0
         """The last seq of a clear. On other branches, not every cleared message says `hidden`."""
 
-    def fork(self, copy: Snapshot) -> Reference:
-        forked = Reference(self._has_faults)
+    def fork(self, copy: Snapshot) -> TurnReference:
+        forked = TurnReference(self._has_faults, self._questions)
         forked.now, forked.origins, forked.copied = copy, self.origins, len(copy.messages)
         forked._erased, forked._cleared = set(self._erased), min(self._cleared, forked.copied)
         forked._stored = self._stored | {word for each in copy.messages for word in each.words}
+        forked._unread, forked._exempt = self._unread, set(of_kind(words_of(copy.messages), "q"))
         return forked
+
+    def note_erased(self, words: set[str]) -> None:
+        """An erasure in another chat has reached this one."""
+        self._erased |= words
 
     def check(self, new: Snapshot) -> None:
         """End the round. Raises `Broken`."""
@@ -274,14 +60,16 @@ class Reference:
             require(not new.messages, "ERASED", "a purged chat has messages")
             self._erased.update(word for each in old.messages for word in each.words)
             for writer in self._writers:
-                writer.fence, writer.may_be_stopped, writer.is_withdrawn = 0, True, True
+                writer.fence, writer.may_be_stopped, writer.is_interrupted = 0, True, True
             self._writers, self.copied, self._cleared = [], 0, 0
         else:
+            self._note_unread(old, new)
             self._check_page(old, new)
             self._check_messages(old, new)
             self._check_responses(old, new)
             for writer, seq, window in self.round.windows:
-                self._check_window(old, writer, seq, of_kind(words_in(window), "qacr"))
+                if window not in self.round.partial:
+                    self._check_window(old, writer, seq, of_kind(words_in_window(window), "qacr"))
             self._note_removals(old, new)
             self._note_fences(old, new)
             for writer in self.round.begun:
@@ -298,12 +86,19 @@ class Reference:
                 own in path and (path[-1].is_erased or path[-1].turn == own.turn)
                 for path in endings
             )
-            require(has_ended or writer.is_withdrawn, "ENDING", f"{writer.token} has no ending")
+            require(has_ended or writer.is_interrupted, "ENDING", f"{writer.token} has no ending")
         for each in now.messages[self.copied :]:
             for question in set(of_kind(each.words, "q")) - self._exempt:
                 copies = [now.messages[seq - 1] for seq in now.seqs_of(question)]
                 has_ended = any(copy in path for path in endings for copy in copies)
                 require(has_ended or each.is_hidden, "ENDING", f"{question} has no ending")
+
+    def _note_unread(self, old: Snapshot, new: Snapshot) -> None:
+        for each in (*old.messages, *new.messages):
+            if each.question and (
+                each.is_hidden or each.seq <= self._cleared or self.round.partial
+            ):
+                self._unread.add(each.question)
 
     def _check_page(self, old: Snapshot, new: Snapshot) -> None:
         """Every question and note stays on the page, unless its user has removed it."""
@@ -315,7 +110,7 @@ class Reference:
         for question in sent.edited:
             kept = {word: seq for word, seq in kept.items() if seq < old.questions.get(question, 0)}
         # A concurrent request may give the questions that wait an answer or an ending of their own.
-        has_stops = sent.stops_all or sent.stopped
+        has_stops = sent.has_stops or sent.withdraws
         is_only_change = len(sent.regenerated) == 1 and len(sent.begun) <= 1 and not has_stops
         for question, name in sent.regenerated:
             is_first = name not in self._regenerations
@@ -386,7 +181,8 @@ class Reference:
             earlier = new.path(each.parent)
             ended = [at.seq for at in earlier if at.ending and at.turn and at.turn == each.turn]
             require(not ended, "ENDING", f"{each.seq} follows the ending {ended} of its turn")
-            said = Counter(of_kind([word for at in (*earlier, each) for word in at.words], "qacrn"))
+            own = [at for at in (*earlier, each) if not at.is_kept]
+            said = Counter(word for at in own for word in at.words)
             for word in each.words:
                 require(said[word] <= 1, "ONCE", f"{word} is on a branch twice")
                 require(word not in self._erased, "ERASED", f"{word} is back")
@@ -395,24 +191,34 @@ class Reference:
                 if origin is not None and origin.is_late and word not in self._stored:
                     # Only a tool that was running may still put its result in its own place.
                     # After a clear or an erasure, that place is made later.
-                    has_place = each.seq <= (origin.writer.fence or 0) or origin.writer.is_withdrawn
+                    has_place = (
+                        each.seq <= (origin.writer.fence or 0) or origin.writer.is_interrupted
+                    )
                     is_handed_in = word[1] == "r" and has_place
-                    require(is_handed_in, "FENCE", f"{word} came after its turn was over")
+                    require(
+                        is_handed_in or each.is_kept,
+                        "FENCE",
+                        f"{word} came after its turn was over",
+                    )
             self._stored.update(each.words)
 
     def _check_responses(self, old: Snapshot, new: Snapshot) -> None:
         sent = self.round
         for word, ending in sent.stored:
             found = [new.messages[seq - 1] for seq in new.seqs_of(word)]
-            # `CallReference` knows whether a result's call was erased.
+            # `CallTurnReference` knows whether a result's call was erased.
             may_be_dropped = sent.erased or (word[1] == "r" and self._erased)
             require(found or may_be_dropped, "ONCE", f"{word} was acknowledged, but is not stored")
             has_ending = not (found and ending) or found[-1].ending == ending
             require(has_ending, "ENDING", f"{word} is not stored as {ending}")
         for question, words in sent.answered:
-            has_read = all(question in self.origins[word].read for word in words)
-            is_withdrawn = question in self._erased or any(each.is_erased for each in new.messages)
-            require(has_read or is_withdrawn, "WINDOW", f"{words} is no answer to {question}")
+            has_read = all(question in self.origins[word].read for word in of_kind(words, "a"))
+            is_gone = question in self._erased or any(each.is_erased for each in new.messages)
+            require(
+                has_read or is_gone or question in self._unread,
+                "WINDOW",
+                f"{words} is no answer to {question}",
+            )
         if not (sent.switches or sent.regenerated or self._may_stay_on_a_visit(old)):
             for question in sent.retried:
                 final = [
@@ -425,11 +231,15 @@ class Reference:
     def _check_window(self, old: Snapshot, writer: Writer, seq: int, words: list[str]) -> None:
         """A model reads its own branch in order, ending in a question or a tool step."""
         new, about = self.now, f"the window {words} of {writer.token}"
-        hidden = {word for each in old.messages if each.is_hidden for word in each.words}
+        kept = words_of(each for each in new.messages if each.is_kept)
+        hidden = words_of(each for each in old.messages if each.is_hidden) - kept
         gone = (self._erased | hidden).intersection(of_kind(words, "qar"))
         require(not gone, "ERASED", f"{about} has {sorted(gone)}")
         if self.round.cleared or self.round.erased or self.round.hidden:
             return
+        later = new.messages[min(new.seqs_of(writer.question), default=0) :]
+        if writer.question in self._exempt or any(at.ending == "abandoned" for at in later):
+            about += ", whose question was left behind,"
         require(words and words[-1][1] in "qcr", "WINDOW", f"{about} ends in an answer")
         path = [each for each in new.path(seq) if not each.is_hidden and each.seq > self._cleared]
         asked = of_kind([word for each in path for word in each.words], "q")
@@ -437,34 +247,49 @@ class Reference:
         # A takeover's draft may stand before the questions that wait, for the next turn to answer.
         while writer.has_taken_over and asked and asked[-1] not in (*words, writer.question):
             asked.pop()
+        asked = self._without_waiting(asked, writer)
         needed = {*asked, *stored.intersection(writer.results)}
         require(needed <= {*words}, "WINDOW", f"{about} lacks {sorted(needed - {*words})}")
         require(
-            writer.question in words or writer.is_withdrawn, "WINDOW", f"{about} has no question"
+            writer.question in words or writer.is_interrupted, "WINDOW", f"{about} has no question"
         )
         for position, word in enumerate(words):
             # If its call was erased, a result goes to an earlier call with the same id.
-            if word[1] != "q" and not (word[1] == "r" and self.origins[word].writer.is_withdrawn):
-                early = self.origins[word].causes.intersection(words[position:])
+            is_stray = word[1] == "r" and self.origins[word].writer.is_interrupted
+            if word[1] != "q" and not (is_stray or word in kept):
+                early = self.origins[word].causes.intersection(words[position:]) - kept
                 require(not early, "WINDOW", f"{about} has {word} before {sorted(early)}")
             if word[1] == "q":
                 is_own = any(new.messages[seq - 1] in new.path(at) for at in new.seqs_of(word))
                 require(is_own or word in stored, "WINDOW", f"{about} has {word} of another branch")
             elif word[1] == "a":
                 unread = set(of_kind(words[:position], "q")) - self.origins[word].read
+                unread -= self._unread
                 require(not unread, "WINDOW", f"{about} has {word} after {sorted(unread)}")
+
+    def _without_waiting(self, asked: list[str], writer: Writer) -> list[str]:
+        """Leave out the later questions from the first on that needs a turn of its own."""
+        own = self._questions[writer.question]
+        start = asked.index(writer.question) + 1 if writer.question in asked else len(asked)
+        for position in range(start, len(asked)):
+            may_join = writer.steers and own.may_share(self._questions[asked[position]])
+            if not may_join or asked[position] in self._exempt:
+                return asked[:position]
+        return asked
 
     def _note_removals(self, old: Snapshot, new: Snapshot) -> None:
         sent = self.round
-        self._cleared = sent.cleared or self._cleared
+        self._cleared = 0 if sent.unclears else sent.cleared or self._cleared
+        self._exempt.update(sent.appended)
+        removes = bool(sent.cleared or sent.erased or sent.hidden or new.is_deleted)
         for seq in sent.erased:
             require(new.messages[seq - 1].is_erased, "ERASED", f"{seq} is still there")
             # A writer that was revived has a second copy of its text.
             self._erased.update(at for at in old.messages[seq - 1].words if not new.seqs_of(at))
         for writer in self._writers:
-            writer.is_withdrawn |= bool(sent.cleared or sent.erased or sent.hidden)
+            writer.is_interrupted |= removes
         for question in [*sent.asked, *old.questions]:
-            if question not in new.questions or sent.erased or sent.cleared or sent.hidden:
+            if question not in new.questions or removes:
                 self._exempt.add(question)
 
     def _note_fences(self, old: Snapshot, new: Snapshot) -> None:
@@ -472,13 +297,14 @@ class Reference:
         for writer in self._writers:
             others = [each for each in sent.begun if each is not writer]
             is_left = bool(sent.asked) and (writer.seq not in page or sent.switches)
+            writer.may_be_stopped |= old.is_deleted
             writer.may_be_stopped |= sent.interrupts or is_left or bool(others) or self.has_strays
             if writer.fence is not None or writer in sent.begun:
                 continue
             own = [*old.seqs_of(writer.question), writer.seq]
-            is_withdrawn = writer.seq <= sent.cleared or any(seq in own for seq in sent.erased)
+            is_taken = writer.seq <= sent.cleared or any(seq in own for seq in sent.erased)
             is_named = writer.question in sent.stopped and old.state == "running"
-            if others or sent.stops_all or is_named or is_withdrawn:
+            if others or sent.stops_all or is_named or is_taken:
                 writer.fence = len(new.messages)
         for writer in sent.told_stopped:
             is_lost = any(each.ending == "abandoned" for each in new.messages[writer.seq - 1 :])
@@ -490,18 +316,3 @@ def _has_newest_answer(now: Snapshot, question: str) -> bool:
     if not 0 < (seq := now.questions.get(question, 0)) < now.turn_seq:
         return False
     return {each.turn for each in now.page if each.seq > seq and each.turn} == {id_of(question)}
-
-
-def _result_in(part: Json) -> str:
-    """Judges a result by the text that the model reads."""
-    text = json.dumps(part)
-    if returned := of_kind(words_in(part), "r"):
-        return returned[0]
-    if CANCELLED in text:
-        return "cancelled"
-    return "unknown" if "is unknown" in text else "not run"
-
-
-def id_of(question: str) -> str:
-    """A question's id. It outlives an erasure, so it is not the word itself."""
-    return f"id-{question[2:-1]}"

@@ -2,11 +2,22 @@
 
 import asyncio
 import json
+import zlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import astuple
 from typing import TYPE_CHECKING, Any
 
 from support.random_chats.call_reference import Call
-from support.random_chats.turn_reference import Json, Kind, Origin, Writer, id_of, of_kind, words_in
+from support.random_chats.rounds import Origin, Writer
+from support.random_chats.snapshots import (
+    Json,
+    Kind,
+    id_of,
+    number_of,
+    of_kind,
+    words_in,
+    words_in_window,
+)
 from support.turns.outputs import CUT, EMPTY, WHOLE, AiSdk, ModelCall, OpenAi
 
 if TYPE_CHECKING:
@@ -19,8 +30,11 @@ LIVE, TAKEOVERS = "/v1/live", "/v1/takeovers"
 WAIT_S = 1 / 1024
 """How long a poll waits. A power of two leaves no rounding error for virtual time to stall on."""
 
-REFUSALS = ["version_conflict", "context_not_found", "message_not_found"]
+REFUSALS = ["version_conflict", "context_not_found", "message_not_found", "context_tombstoned"]
 """An erased or cleared question cannot be answered, and a purged one cannot be found."""
+
+OPENING = "Sure, "
+"""Many answers begin alike, so only their words tell them apart."""
 
 GOOD_REASONS: Sequence[Any] = "tool_calls", "tool_use", "STOP", None, ["tool_calls", "end_turn"]
 BAD_REASONS: Sequence[Any] = (
@@ -42,11 +56,15 @@ class Worker:
         self._chat, self._random = chat, chat.random
         self._question, self._request, self._token = question, request, chat.name("token")
         self._regeneration = question, request.get("regenerate", regeneration)
+        self._person, self._options = astuple(chat.questions[question])
+        self._steers = not chat.happens("waits", 0.2)
+        self._declared = self._declarations()
+        """The fields with which it tells the chat of tools that need an approval."""
         self._holds_calls = self._random.random() < 0.7
         self._names_app = "takeover" in request or self._random.random() < 0.6
         self._open_request: tuple[str, int] | None = None
         """What its model has read, and not acted on yet."""
-        self._output: OpenAi = chat.output(request.get("answer", {}).get("id", chat.name("answer")))
+        self._output: OpenAi = chat.output(self._posted_answer.get("id", chat.name("answer")))
         self._read = {"window": {"format": self._output.format}}
         self._due: list[tuple[Call, object]] = []
         """The calls to start next, with their arguments."""
@@ -56,7 +74,11 @@ class Worker:
         """What the model has said in its present call."""
         self._shown: list[Json] | None = None
         """The draft as the user has seen it."""
-        self._has_window = False
+        self._window: Json | None = None
+        """The window for its model's next call."""
+        self._refusal: Json | None = None
+        """What the provider has said about that window."""
+        self._owes_passages = False
         self._ending = ""
         """How it was told that its turn has ended."""
         self._is_retrying = False
@@ -68,19 +90,44 @@ class Worker:
     def has_calls_to_run(self) -> bool:
         return bool(self._due or self._undecided)
 
+    @property
+    def urgency(self) -> float:
+        """The weight of its next step. Most steps should bring an answer forward."""
+        if self.writer is None:
+            return 15 if self._chat.now.state == "waiting" else 0.7
+        if self._ending or self.writer.fence is not None:
+            return 8 if self.running else 2
+        return 30
+
+    @property
+    def _posted_answer(self) -> Json:
+        """The paused UI message that its request brings, with a person's decisions."""
+        posted = self._request.get("request", {}).get("message", self._request.get("answer", {}))
+        return posted if posted.get("role") == "assistant" else {}
+
     # --- getting the turn ---------------------------------------------------------------------
 
-    async def begin(self, is_new: bool = False, only_waits: bool = False) -> None:
-        """Send the user's request: for the first time, as a retry, or to wait for its answer."""
-        chat, sent = self._chat, self._chat.reference.round
+    async def begin(self, kind: str = "", only_waits: bool = False) -> bool:
+        """Send the user's request: for the first time, with its `kind`, or as a retry, or to wait
+        for its answer. Returns False if it was refused."""
+        chat, sent, is_new = self._chat, self._chat.reference.round, bool(kind)
         body = self._begin_body(only_waits)
-        refusals = REFUSALS
-        if is_new and "message" in body and not chat.reference.has_strays:
-            refusals = refusals[:1] if sent.interrupts else []
+        # A tombstone no longer says whose question it was.
+        refusals = REFUSALS + ["not_yours"] * (chat.now.has_tombstones or not sent.is_alone)
+        if kind == "ask" and not chat.reference.has_strays:
+            refusals = []
+        if chat.site.has_faults:  # A lost attempt may have stored the answer's id, and then ended.
+            refusals.append("idempotency_conflict")
         if "regenerate" in body:
             sent.interrupts = True
             sent.regenerated += [self._regeneration] * is_new
-        told = await self._send("/turns?create=true", body, refusals)
+        kind = kind or ("regenerate" if "regenerate" in body else "begin")
+        path = "/turns" if self._person == "bob" else "/turns?create=true"
+        told = await self._send(
+            "ask" if "if_busy" in body and kind == "begin" else kind, path, body, refusals
+        )
+        if is_new and sent.is_alone and "error" not in told:  # A repeat may overtake it.
+            self._note_needs()
         chat.seen[f"begin: {told.get('state', 'refused')}"] += 1
         self._is_retrying |= "silent" in told
         if "token" in told:
@@ -100,15 +147,19 @@ class Worker:
             if told.get("state") == "completed":
                 sent.answered.append((self._question, words_in(told["answer"])))
             self._leave()
+        return "error" not in told
 
     async def deliver(self, decisions: Mapping[Call, bool]) -> None:
         """Send a request that has a person's decisions."""
         for call, approved in decisions.items():
             call.is_approved |= approved
-        told = await self._send("/turns", self._begin_body(only_waits=False), REFUSALS)
+        # By now, somebody else's turn may be the newest, or the page's message an old one.
+        refusals = [*REFUSALS, "not_yours", *["invalid_request"] * ("request" in self._request)]
+        told = await self._send("decide", "/turns", self._begin_body(only_waits=False), refusals)
         self._chat.seen[f"decision: {told.get('state', 'refused')}"] += 1
         # A UI message that was not taken is answered like any repeat of its question.
-        if "token" in told or ("decisions" in self._request and "error" not in told):
+        is_taken = "decisions" in self._request and told.get("state") not in (None, "abandoned")
+        if "token" in told or is_taken:
             for call, approved in decisions.items():
                 self._chat.calls.accept(call, approved)
         if "token" in told:
@@ -118,6 +169,11 @@ class Worker:
 
     def _begin_body(self, only_waits: bool) -> Json:
         body = {"token": self._token, "answer": self._output.first_form(), **self._request}
+        body |= self._options | self._settings() | self._declared
+        if self._person and self._chat.happens("owners", 0.2):
+            body["owner"] = self._chat.user_id(self._person)
+        if only_waits and self._chat.happens("follows", 0.2):
+            body["follow"] = True
         if self._random.random() < 0.5:
             body["retry"] = not only_waits
         elif only_waits:
@@ -126,12 +182,44 @@ class Worker:
             body["hold_calls"] = True
         if self._names_app:
             body["recovery"] = {"app": self._chat.id, "data": self._regeneration[1]}
-        body |= self._read if self._random.random() < 0.7 else {}
+        if self._steers and "passages" not in body and self._random.random() < 0.7:
+            body |= self._read
         return {name: value for name, value in body.items() if value is not None}
+
+    def _settings(self) -> Json:
+        fields = {"settings": self._options["settings"]}
+        if self._chat.happens("hashes", 0.2):
+            fields["settings_hash"] = str(zlib.crc32(json.dumps(fields).encode()))
+        return fields
+
+    def _declarations(self) -> Json:
+        """Name a tool that needs an approval, or define one that the chat knows as needing none."""
+        chat, guarded = self._chat, self._chat.people.guarded
+        is_new = "message" in self._request and self._question in chat.reference.round.asked
+        if not (is_new and chat.output is not AiSdk and chat.happens("needs", 0.2)):
+            return {}
+        way = self._random.choice(("needs_approval", "may_need_approval", "lift", "lift"))
+        if way != "lift" or not guarded:
+            return {"needs_approval" if way == "lift" else way: [chat.word("c")]}
+        tool = {"name": guarded[0], "input_schema": {"type": "object"}, "needs_approval": False}
+        if not chat.now.has_had_members:  # Otherwise it lifts the need only for this turn.
+            guarded.pop(0)
+        # All requests for this question's turn carry its settings.
+        settings = self._options["settings"] | {"tools": [tool]}
+        self._options = chat.questions[self._question].options
+        self._options["settings"] = settings
+        return {}
+
+    def _note_needs(self) -> None:
+        self._chat.people.guarded += [word for words in self._declared.values() for word in words]
 
     def _take_turn(self, told: Json) -> Writer:
         seq = told.get("seq") or told["messages"][-1]["seq"]
-        self.writer = Writer(self._token, self._question, seq, seq, self._regeneration[1])
+        self.writer = Writer(
+            self._token, self._question, seq, seq, self._regeneration[1], self._person, self._steers
+        )
+        self.writer.begun_at = number_of(self._chat.word("q"))
+        self._owes_passages = "query" in told
         self._chat.reference.round.begun.append(self.writer)
         earlier = self._request.get("answer") or told.get("draft")
         if earlier and isinstance(self._output, AiSdk):
@@ -149,11 +237,11 @@ class Worker:
             self._undecided = [known[at] for at in self._output.tools_in("approval-requested")]
             return
         self._due, self._undecided = [], []
-        self._open_calls = len(told.get("calls", ()))
+        self._open_calls = len(told.get("calls", ())) + len(told.get("undecided", ()))
         for listed in told.get("calls", ()):
             call = known[listed["name"]]
             call.id = listed["id"]
-            if call.needs_approval and not listed["approved"]:
+            if call.needs_approval and not (listed["approved"] or call.is_guarded):
                 self._undecided.append(call)
             self._due.append((call, listed["arguments"]))
         if self._undecided:  # A pause says that no open call has run.
@@ -162,7 +250,7 @@ class Worker:
     # --- one step -----------------------------------------------------------------------------
 
     async def step(self) -> None:
-        weights = self._choices() | {self._die: 0.4}
+        weights = self._choices() | {self._die: 0.3}
         weights |= {self._send_again: 0.5} if self._writes else {}
         (action,) = self._random.choices([*weights], [*weights.values()])
         self._chat.seen[action.__name__.lstrip("_")] += 1
@@ -175,16 +263,22 @@ class Worker:
             return self._late_choices()
         if self._due or self.running:
             weights: dict[Action, float] = {self._fail: 1.2, self._report: 1}
+            weights |= {self._withdraw: 0.3 * self._chat.likes("guards")}
             weights |= {self._start_tools: 6} if self._due else {}
             return weights | ({self._finish_tools: 6} if self.running else {})
         if self._undecided:
             return {self._pause: 8, self._fail: 0.7}
         weights = {self._hand_over: 0.5} if self._names_app else {}
+        weights |= {self._withdraw: 0.3 * self._chat.likes("guards")}
+        if self._owes_passages:
+            return weights | {self._give_passages: 8, self._fail: 0.5}
+        if self._refusal is not None:
+            return {self._pass_refusal_on: 8}
         if self.writer.results and not self._text:
             weights |= {self._reach_limit: 2}
-        if not self._has_window:
+        if self._window is None:
             return weights | {self._read_window: 8, self._fail: 0.5}
-        return weights | {self._stream: 3, self._call_tools: 7, self._answer: 3, self._fail: 1}
+        return weights | {self._stream: 3, self._call_tools: 7, self._answer: 4, self._fail: 1}
 
     def _late_choices(self) -> dict[Action, float]:
         weights: dict[Action, float] = {self._finish_tools: 4} if self.running else {}
@@ -206,31 +300,76 @@ class Worker:
         await self._write({}, reads=True)
 
     async def _stream(self) -> None:
-        offset, text, part = len(self._text), self._say("a") + " ", self._output.text_part()
+        opens = not self._text and self._chat.happens("openings", 0.25)
+        text = OPENING if opens else self._say("a") + " "
+        offset, part = len(self._text), self._output.text_part()
         self._text += text
         draft = self._output.draft(self._text)
         self._show(draft)
-        if part is None or self._random.random() < 0.2:
-            await self._write({"messages": draft})
+        if part is None or self._random.random() < 0.35:
+            body: Json = {"messages": draft}
+            if self._chat.happens("drafts", 0.4):  # The request can also say that it is open.
+                body = {
+                    "messages": [draft[0] | {"open": False}],
+                    self._random.choice(("open", "more")): True,
+                }
+            await self._write(body)
         else:
             await self._report(text=text, offset=offset, part=part)
 
     async def _report(self, **progress: Any) -> None:
         progress |= {"seq": self._draft_seq} if self._draft_seq else {}
         progress |= {"context_id": self._chat.id, "token": self._token}
-        told = await self._send(LIVE, {"turns": [progress]}, [])
+        told = await self._send("write", LIVE, {"turns": [progress]}, [])
         if told["state"] == "running":
             self._note({**told, "messages": []})
         else:
             self._note_end(told["state"])
 
     async def _answer(self) -> None:
-        word, reason = self._say("a"), self._random.choice(("stop",) * 9 + ("length",))
+        word, reason = self._say("a"), self._random.choice(("stop",) * 6 + ("length",))
         body = {"messages": self._output.answer(self._text + word), "finish_reason": reason}
+        if self._chat.happens("endings", 0.1):  # A writer may also name the ending itself.
+            body["ending"] = self._random.choice(("completed", "length"))
+            del body["finish_reason"]
+        if self._window and self._chat.happens("versions", 0.2):
+            body["window_version"] = self._window["version"]
         await self._write(body, [word])
 
     async def _fail(self) -> None:
-        await self._write({"ending": "failed"})
+        reasons = {"error": "It broke.", "cause": "KeyError"} if self._random.random() < 0.3 else {}
+        is_cancelled = not reasons and self._chat.happens("endings", 0.15)
+        await self._write({"ending": "abandoned" if is_cancelled else "failed", **reasons})
+
+    async def _withdraw(self) -> None:
+        """The app's guard objects to its own answer, or to the questions."""
+        assert self.writer is not None
+        sent = self._chat.reference.round
+        sent.withdraws = self.writer.may_be_stopped = True
+        extent = self._random.choice(("answer", "question", "unanswered"))
+        await self._write({"ending": "failed", "error": "It was not safe.", "withdraw": extent})
+
+    async def _give_passages(self) -> None:
+        assert self.writer is not None
+        words = [self._chat.word("p") for _ in range(self._random.randint(1, 2))]
+        passages = [{"text": word, "title": "A page"} for word in words]
+        self._owes_passages = False
+        told = await self._write({"passages": passages}, reads=self._random.random() < 0.7)
+        if told and told["passages"] == len(words):
+            self.writer.passages = frozenset(words)
+
+    async def _pass_refusal_on(self) -> None:
+        assert self.writer and self._refusal and self._window
+        refusal, window, provider = self._refusal, self._window, self._chat.provider
+        self._refusal = None
+        if not (told := await self._write({"refusal": refusal}, reads=True, is_refused=True)):
+            return
+        provider.check_remedy(self.writer, refusal, window, told)
+        if "ask_again" in told:
+            self._note(told)
+        elif await self._write({"ending": "failed", "refusal": refusal}) is None:
+            is_own = self._ending == "failed" and refusal["status"] == 400
+            provider.refused |= {self._question} if is_own else set()
 
     async def _reach_limit(self) -> None:
         await self._write({"ending": "step_limit"})
@@ -248,12 +387,12 @@ class Worker:
     async def _send_again(self) -> None:
         """The network delivers an earlier write once more."""
         body, key = self._random.choice(self._writes)
-        await self._send(f"/turns/{self._token}/messages", body, ["turn_ended"], key)
+        await self._send("write", f"/turns/{self._token}/messages", body, ["turn_ended"], key)
 
     async def _begin_again(self) -> None:
         """The network delivers the request for its turn once more, after that has ended."""
         self._request = {"question": id_of(self._question)}
-        await self._send("/turns", self._begin_body(only_waits=True), REFUSALS)
+        await self._send("begin", "/turns", self._begin_body(True), [*REFUSALS, "not_yours"])
 
     async def _die(self) -> None:
         self._leave()
@@ -264,16 +403,21 @@ class Worker:
         calls, reason = self._make_calls()
         made = [ModelCall(at.id, at.word, at.arguments, at.needs_approval) for at in calls]
         messages = self._output.tool_step(self._text, made)
-        self._text, self._shown, self._has_window = "", None, False
+        self._text, self._shown, self._window = "", None, None
         self._show_steps(messages)
         body = {"messages": messages, "finish_reason": reason}
         ids = [call.id for call in calls if call.arguments == WHOLE and not call.needs_approval]
         starts_now = self._holds_calls and len({*ids}) == len(calls) and self._random.random() < 0.3
-        body |= {"start": ids} if starts_now else {}
+        is_free = not isinstance(self._output, AiSdk) and len(ids) == len(calls)
+        if starts_now and is_free and calls[0].is_whole and self._chat.happens("runs", 0.25):
+            body["running"] = ids
+        elif starts_now:
+            body["start"] = ids
+        elif self._holds_calls and is_free and self._chat.happens("start_next", 0.2):
+            body["start_next"] = True
         if told := await self._write(body, [call.word for call in calls]):
             self._take_calls(told)
-            if starts_now:
-                self._run(len(self._due))
+            self._run(len(self._due) if starts_now else len(told.get("started", ())))
 
     def _make_calls(self) -> tuple[list[Call], Any]:
         """Return the calls of the model's next response, and its finish reason."""
@@ -284,21 +428,39 @@ class Worker:
         reason = random.choice(reasons)
         calls: list[Call] = []
         for position in range(random.choice((1, 1, 2, 3))):
-            id = f"call{position}" if chat.repeats_ids else chat.name("call")
+            id = f"call{position}" if chat.people.repeats_ids else chat.name("call")
             # The client of the AI SDK gives each tool part an id of its own.
             if calls and random.random() < 0.15 and not isinstance(self._output, AiSdk):
                 id = calls[0].id
             arguments = random.choice(self._output.arguments) if random.random() < 0.15 else WHOLE
             calls.append(Call(self._say("c"), id, arguments, self.writer))
+        if reason in ("content_filter", "PROHIBITED_CONTENT"):
+            chat.provider.refused.add(self._question)
         calls[0].request = self._open_request
         is_cut = any(call.arguments == CUT for call in calls)
         if is_cut and reason is None:  # A gateway reports a good ending for cut arguments.
             reason = "tool_calls"
         for call in calls:
             call.is_whole = is_good and not is_cut and call.arguments in (WHOLE, EMPTY)
-            call.needs_approval = random.random() < 0.3
+            call.needs_approval = random.random() < 0.25
+            if guarded := self._usable_guarded_word():
+                chat.reference.origins[guarded] = chat.reference.origins[call.word]
+                call.word, call.needs_approval, call.is_guarded = guarded, True, True
             chat.calls.calls[call.word] = call
         return calls, reason
+
+    def _usable_guarded_word(self) -> str | None:
+        """Take the name of a tool that the chat guards, unless this worker has lifted its need or
+        judges it."""
+        guarded, own = (
+            self._chat.people.guarded,
+            words_in([self._options, self._declared.get("may_need_approval")]),
+        )
+        usable = [word for word in guarded if word not in own]
+        if not usable or self._ending or self._random.random() < 0.5:
+            return None
+        guarded.remove(usable[0])
+        return usable[0]
 
     async def _start_tools(self) -> None:
         self._random.shuffle(self._due)
@@ -361,10 +523,14 @@ class Worker:
         ids = [call.id for call in self._undecided]
         # A pause without names waits for all open calls, so it suits only one that has no others.
         is_plain = not isinstance(self._output, AiSdk) and self._open_calls == len(ids)
-        has_names = self._chat.names_calls and not (is_plain and self._random.random() < 0.3)
+        has_names = self._chat.people.names_calls and not (is_plain and self._random.random() < 0.3)
         body: Json = {"pause": ids if has_names else True}
         if isinstance(self._output, AiSdk):
             body["messages"] = self._output.snapshot(open=True)
+        if has_names and self._chat.happens("needs", 0.1):
+            body["may_need_approval"] = [call.word for call in self._undecided]
+            for call in self._undecided:  # Later writers leave them to the node.
+                call.is_guarded = not isinstance(self._output, AiSdk)
         for call in self._undecided:
             call.was_paused = True
         await self._write(body)
@@ -372,12 +538,18 @@ class Worker:
     # --- requests -----------------------------------------------------------------------------
 
     async def _write(
-        self, body: Json, words: Sequence[str] = (), reads: bool = False
+        self, body: Json, words: Sequence[str] = (), reads: bool = False, is_refused: bool = False
     ) -> Json | None:
-        """Return the response if the turn is still running."""
+        """Return the response if the turn is still running. After a refusal, its window counts
+        only if the model is to be asked again."""
         assert self.writer is not None
         body, key = body | (self._read if reads else {}), self._chat.name("key")
-        told: Json = await self._send(f"/turns/{self._token}/messages", body, ["turn_ended"], key)
+        body |= {} if self._steers else {"steer": False}
+        body |= self._settings()
+        # The node may pause the turn at a call, and a question that waits ends a pause.
+        self.writer.may_be_stopped |= self._chat.calls.has_guarded
+        path = f"/turns/{self._token}/messages"
+        told: Json = await self._send("write", path, body, ["turn_ended"], key)
         if "error" in told:
             self._note_end(told["details"]["state"])
             return None
@@ -389,23 +561,32 @@ class Worker:
             self._note_end(state)
             return None
         self.writer.results += of_kind(words, "r")
-        self._note(told)
+        if not is_refused:
+            self._note(told)
         return told
 
     async def _send(
-        self, path: str, body: Json, refusals: list[str], key: str | None = None
+        self, kind: str, path: str, body: Json, refusals: list[str], key: str | None = None
     ) -> Any:
         """Send a request, sometimes twice: at once, or as if the first response was lost."""
-        responses, reference = [], self._chat.reference
+        responses, chat, reference = [], self._chat, self._chat.reference
         for own in reference.now.messages[self.writer.seq - 1 :][:1] if self.writer else ():
             # An empty answer that is revived takes the earlier answer off the page again.
             if own.ending == "abandoned" and own not in reference.now.page:
                 reference.round.switches = True
 
         async def send() -> None:
-            responses.append(await self._chat.call("POST", path, body, *refusals, key=key))
+            told = await chat.request(
+                kind, self._person, "POST", path, body, *refusals, writer=self.writer, key=key
+            )
+            responses.append(told)
+            for listed in told.get("undecided", ()) if told.get("state") == "paused" else ():
+                call = chat.calls.calls[listed["name"]]
+                call.id, call.was_paused = listed["id"], True
 
-        if (dice := self._random.random()) < 0.05:
+        # The node counts each refusal that it hears of.
+        dice = 0.5 if "refusal" in body else self._random.random()
+        if dice < 0.05:
             await send()
         await together([send] * (1 + (dice > 0.95)))
         # Only the first of two responses may have had the token.
@@ -433,9 +614,10 @@ class Worker:
         seqs = [self._draft_seq, *[each["seq"] for each in told["messages"]]]
         self.writer.seq = max(self.writer.seq, *seqs)
         if "window" in told and not (self._due or self.running or self._undecided):
-            window, self._has_window = told["window"], True
-            self.writer.read = frozenset(words_in(window))
-            self._open_request = self._chat.calls.request_in(words_in(window))
+            self._window = window = told["window"]
+            self._refusal = self._chat.provider.refusal_of(window)
+            self.writer.read = frozenset(words := words_in_window(window))
+            self._open_request = self._chat.calls.request_in(words)
             self._chat.reference.round.windows.append((self.writer, self.writer.seq, window))
 
     def _note_end(self, state: str) -> None:

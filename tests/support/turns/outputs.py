@@ -37,7 +37,7 @@ class OpenAi:
         return None
 
     def draft(self, text: str) -> list[Json]:
-        id = f"{self.name}-{text[2:].partition('x')[0]}"  # One for each call of the model.
+        id = f"{self.name}-{text.partition(' ')[0][2:-1]}"  # One for each call of the model.
         return [{"id": id, "role": "assistant", "content": text, "open": True}]
 
     def text_part(self) -> int | None:

@@ -1,0 +1,19 @@
+"""The names of the references' rules."""
+
+from typing import Literal
+
+TurnRule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
+StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE", "EFFECTS"]
+CallRule = StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING"]
+RequestRule = Literal["ROLE", "OTHERS", "NAMED", "UNRELATED", "REFUSAL"]
+WindowRule = Literal["RETURNED", "MISSING", "PINNED", "KEPT", "PASSAGES", "SENDER", "AUDIENCE"]
+Rule = TurnRule | CallRule | RequestRule | WindowRule | Literal["COPY"]
+
+
+class Broken(AssertionError):
+    """A rule is broken. The message begins with its name."""
+
+
+def require(condition: object, rule: Rule, sentence: str) -> None:
+    if not condition:
+        raise Broken(f"{rule}: {sentence}")
