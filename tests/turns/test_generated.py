@@ -18,8 +18,8 @@ pytestmark = pytest.mark.generated
 
 ROUNDS, SEEDS_MAX = 150, 100
 
-QUICK_SEEDS = 15, 23, 29, 44, 45, 55, 62
-"""Those of `make test`. Of the first hundred, these reach the most branches of the code of turns."""
+QUICK_SEEDS = 3, 14, 24, 41, 64, 67, 91
+"""Those of `make test`. They were chosen to reach the most branches of the code of turns."""
 
 NOT_OF_ONE_CHAT = {
     "remember": "A profile belongs to a user. tests/mixed/test_across_chats.py generates those.",
@@ -60,6 +60,7 @@ def test_random_chats_use_every_route_and_every_kind_of_request() -> None:
     [
         pytest.param(name, marks=() if fault.seed in QUICK_SEEDS else pytest.mark.slow)
         for name, fault in KNOWN_FAULTS.items()
+        if fault.seed is not None
     ],
 )
 def test_random_chats_do_not_meet_a_known_fault(name: str) -> None:

@@ -35,6 +35,8 @@ class Call:
     needs_approval: bool = False
     is_guarded: bool = False
     """Whether the chat knows of that need, so that the worker does not judge the call itself."""
+    may_be_handed_out: bool = True
+    """False while every worker that has known of it asks before it starts a call, and has not."""
     was_paused: bool = False
     is_approved: bool = False
     """Whether a person has sent an approval."""
@@ -88,6 +90,26 @@ class CallReference:
             sentence = f"{about} for {question}, which {first.word} has carried out"
             require(first is call, "EFFECTS", sentence)
         call.runner = writer
+
+    def note_start(self, ids: list[str] | None) -> None:
+        """A worker asks for these calls, or for any of its turn."""
+        for call in self.calls.values():
+            call.may_be_handed_out |= ids is None or call.id in ids
+
+    def take_over(self, writer: Writer, now: Snapshot) -> None:
+        """No worker goes on by itself after a call whose outcome is unknown (H12)."""
+        for call in self.calls.values():
+            # A user's retry has accepted the unknown outcomes before it.
+            is_open = (
+                call.runner and call.runner.fence is None and not now.seqs_of(call.result or "none")
+            )
+            if is_open and call.writer.question == writer.question and not now.has_tombstones:
+                is_read = any(
+                    call.word in at.words
+                    for at in now.path(now.turn_seq)
+                    if not at.is_hidden and not at.is_kept
+                )
+                require(not is_read, "UNKNOWN", f"{writer.token} takes over after {call.word}")
 
     def request_in(self, window: list[str]) -> tuple[str, int] | None:
         """Return what a model acts on: the last question that it reads, unless a call follows."""
@@ -147,7 +169,11 @@ class CallReference:
                     waiting[part.id] = self.calls[part.call], each
                 if part.result:
                     require(part.id in waiting, "RESULT", f"{each.seq} answers no open call")
-                    call, _ = waiting.pop(part.id)
+                    call, made = waiting.pop(part.id)
+                    # A copy of a chat has no record of the calls that have started.
+                    is_known = made.seq > copied and not call.may_be_handed_out
+                    sentence = f"{call.word} was never handed out, but its outcome is unknown"
+                    require(not (is_known and part.result == "unknown"), "UNKNOWN", sentence)
                     if each is message:
                         self._check_result(call, part.result, sent)
         if message.ending:

@@ -27,8 +27,8 @@ from support.random_chats.window_reference import WindowReference, is_whole
 from support.random_chats.worker import LIVE, Action, Worker, together
 from support.turns.outputs import OUTPUTS
 
-WORKERS_MAX = 4
-"""Two that compete for the turn, and two that may be late."""
+WORKERS_MAX = 5
+"""Three that compete for the turn or wait for theirs, and two that may be late."""
 MESSAGES_MAX = 40
 """A longer chat ends, so that its window has all messages and its rounds stay quick."""
 ATTEMPTS_MAX, TICKS_MAX = 2_000, 300

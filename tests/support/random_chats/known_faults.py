@@ -1,7 +1,8 @@
 """The rules that the node breaks today.
 
-A chat that meets one of these faults ends, and the run goes on in a new chat. Each is also a strict
-expected failure in `tests/turns/test_generated.py`, so its entry has to go when it is mended.
+A chat that meets one of these faults ends, and the run goes on in a new chat. One with a seed is also
+a strict expected failure in `tests/turns/test_generated.py`, so its entry has to go when it is
+mended.
 """
 
 import re
@@ -13,8 +14,8 @@ from support.random_chats.window_reference import WindowReference
 
 
 class Fault(NamedTuple):
-    seed: int
-    """One that finds it."""
+    seed: int | None
+    """One of the first hundred that finds it. A rarer fault has None, and no expected failure."""
     pattern: str
     """Matches the message of the broken rule. Keep it narrow, or it hides other faults."""
     needs: Callable[[WindowReference], object] = lambda _: True
@@ -22,71 +23,82 @@ class Fault(NamedTuple):
 
 KNOWN_FAULTS = {
     "withdrawing a reply of the staff takes the answer before it": Fault(
-        11, r"(UNRELATED|OTHERS|NAMED): .*withdraw of the staff's reply"
+        14, r"(UNRELATED|OTHERS|NAMED): .*withdraw of the staff's reply"
     ),
     "a withdrawal takes a tombstone for the end of an answer": Fault(
-        30, r"(UNRELATED|OTHERS|NAMED): .*withdraw.* in a chat with tombstones"
+        None, r"(UNRELATED|OTHERS|NAMED): .*withdraw.* in a chat with tombstones"
     ),
     "a withdrawn answer stays in the owner's forks": Fault(
-        29, r"COPY: the withdrawn .* stay in a fork"
+        67, r"COPY: the withdrawn .* stay in a fork"
     ),
     "what is withdrawn stays in its copies on other branches": Fault(
-        95,
+        67,
         r"RETURNED: .* stay on another branch"
         r"|NAMED: .*withdraw of the question (\d+) has left \[\1\]",
     ),
-    "a retry goes on with a withdrawn answer": Fault(76, r"RETURNED: .* goes on with a withdrawn"),
+    "a retry goes on with a withdrawn answer": Fault(14, r"RETURNED: .* goes on with a withdrawn"),
     "the calls of a withdrawn answer are kept twice": Fault(
-        12, r"ONCE: .* has \['z[cr].* twice", lambda windows: windows.has_kept
+        None, r"ONCE: .* has \['z[cr].* twice", lambda windows: windows.has_kept
     ),
     "a withdrawn answer that has got a late result cannot be regenerated": Fault(
-        0, r"STATUS: .*'regenerate'.* 'idempotency_conflict'.*'withdrawn-"
+        None, r"STATUS: .*'regenerate'.* 'idempotency_conflict'.*'withdrawn-"
     ),
     "a withdrawal fails if a step is erased meanwhile": Fault(
-        81, r"STATUS: .*'withdraw'.* was erased, and takes no metadata"
+        None, r"STATUS: .*'withdraw'.* was erased, and takes no metadata"
     ),
     "a withdrawal brings back the cleared beginning of an answer": Fault(
-        17, r"RETURNED: .* has the cleared beginning of an answer"
+        None, r"RETURNED: .* has the cleared beginning of an answer"
+    ),
+    "an answer is not found if a question that it has read is hidden": Fault(
+        46, r"ENDING: .* follows the ending .* and a hidden question"
+    ),
+    "erasing an attempt leaves its text in the next": Fault(
+        None, r"ERASED: .* erase of the step \d+ has left .* in \['the step"
+    ),
+    "a model reads somebody else's later question that was stopped": Fault(
+        96, r"SENDER: .* has the stopped .* of somebody else"
     ),
     "an erasure fails at a fork that lacks the message": Fault(
-        62, r"STATUS: DELETE .* so the fork lacks it"
+        29, r"STATUS: DELETE .* so the fork lacks it"
     ),
     "a regeneration loses the pin of a message that it copies": Fault(
-        0, r"PINNED: .* lacks the pinned .*~copy~"
+        None, r"PINNED: .* lacks the pinned .*~copy~"
     ),
-    "a refusal hides a pinned message": Fault(0, r"PINNED: a refusal hides"),
+    "a refusal hides a pinned message": Fault(26, r"PINNED: a refusal hides"),
     "a member who is erased in a deleted chat stays a member": Fault(
-        15, r"ROLE: after \['erase member'\] in a deleted chat"
+        12, r"ROLE: after \['erase member'\] in a deleted chat"
     ),
     "erasing a member leaves the answer to a question that was erased before": Fault(
-        0, r"NAMED: .*erase member has left .* in a chat with tombstones"
+        9, r"(NAMED: .*erase member has left|COPY: an erased member's) .* with tombstones"
     ),
     "erasing a member takes the calls of somebody else's withdrawn answer": Fault(
-        6,
+        91,
         r"(UNRELATED|OTHERS): .*(erase member erased the|erasure of a member took)",
         lambda windows: windows.has_kept,
     ),
-    "a late result does not reach the calls of a withdrawn answer": Fault(0, r"KEPT: .* lacks zr"),
+    "a late result does not reach the calls of a withdrawn answer": Fault(
+        None, r"KEPT: .* lacks zr"
+    ),
     "a result that is sent again after a turn was given up is stored twice": Fault(
-        0, r"ONCE: zr\d+x is on a branch twice"
+        None, r"ONCE: zr\d+x is on a branch twice"
     ),
     "a window that is rebuilt after a summary lacks messages": Fault(
-        0, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
+        15, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
     ),
     "a regeneration stops somebody else's waiting question": Fault(
-        0, r"OTHERS: \w+'s regenerate dropped"
+        None, r"OTHERS: \w+'s regenerate dropped"
     ),
-    "a writer that was only slow goes on without its passages": Fault(
-        4, r"PASSAGES: .* who was taken for dead, has the passages \[\]"
+    "a writer that was only slow, or whose chat has got a branch, loses its passages": Fault(
+        3, r"PASSAGES: .* whose branch has changed, has the passages \[\]"
     ),
     "a question that another answer has passed stands in the wrong place": Fault(
-        0, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
+        57, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
     ),
     "a step moves before its question, to the calls of a withdrawn answer": Fault(
-        0, r"WINDOW: .* has z[acr]\d+x before", lambda windows: windows.has_kept
+        77, r"WINDOW: .* has z[acr]\d+x before", lambda windows: windows.has_kept
     ),
     "a copy of a cleared chat loses its pins": Fault(
-        0, r"PINNED: .* lacks the pinned", lambda windows: windows.is_cleared_copy
+        None, r"PINNED: .* lacks the pinned", lambda windows: windows.is_cleared_copy
     ),
 }
 

@@ -171,7 +171,8 @@ class Lives:
             before, after = await self._look_at(id)
             own = words_of(chat.family[id].requests.exchanges_of("bob", before)) | bobs
             left = sorted(own & words_of(after.messages))
-            require(not left, "COPY", f"an erased member's {left} stay in a fork")
+            gaps = " with tombstones" * before.has_tombstones
+            require(not left, "COPY", f"an erased member's {left} stay in a fork{gaps}")
             lost = of_kind(words_of(before.messages) - words_of(after.messages) - own, "qacrn")
             require(not lost, "OTHERS", f"the erasure of a member took {lost} from a fork")
 

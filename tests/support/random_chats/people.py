@@ -15,6 +15,7 @@ from support.random_chats.snapshots import (
     Snapshot,
     id_of,
     of_kind,
+    question_with,
     words_in,
     words_of,
 )
@@ -83,6 +84,11 @@ class People:
         if now.state in ("running", "paused", "failed", "abandoned"):
             weights = {action: weight * self.impatience for action, weight in weights.items()}
         weights |= {self.repeat: 1, self.switch: 1 * chat.likes("switch")}
+        if now.state == "running":
+            weights[self.crowd] = 1.5 * chat.likes("crowd")
+        if now.waiting > 1:  # Few rounds have a queue, so each should meet something.
+            for action in self.regenerate, self.stop, self.stop_named, self.edit:
+                weights[action] += 1.5
         if only_asks:
             has_tools = any(worker.running for worker in chat.workers)
             weights = {self.ask: 8 if has_tools or now.state != "running" else 1, self.repeat: 1}
@@ -135,6 +141,12 @@ class People:
 
     async def ask(self) -> None:
         await self._ask("ask", self._somebody())
+
+    async def crowd(self) -> None:
+        """Several questions arrive during one answer."""
+        self._chat.reference.round.is_alone = False
+        for _ in range(self._random.randint(2, 3)):
+            await self.ask()
 
     async def edit(self) -> None:
         chat, now = self._chat, self._chat.now
@@ -193,7 +205,7 @@ class People:
             await self._chat.hire(*self._recent_request()).begin()
 
     async def regenerate(self) -> None:
-        if question := self._recent_question():
+        if question := self._answered_question() or self._recent_question():
             request = {"question": id_of(question), "regenerate": self._chat.name("again")}
             self._requests.append((question, request))
             await self._chat.hire(question, request).begin("regenerate")
@@ -441,6 +453,15 @@ class People:
 
     def _recent_request(self) -> tuple[str, Json]:
         return self._random.choice(self._requests[-self._random.choice((1, 1, 2, 3, 20)) :])
+
+    def _answered_question(self) -> str | None:
+        """Sometimes return the question whose answer is running, as its button does."""
+        chat, now = self._chat, self._chat.now
+        turn = now.messages[now.turn_seq - 1].turn if now.state == "running" else None
+        if turn is None or (question := question_with(turn)) not in now.questions:
+            return None
+        is_there = now.members or chat.questions[question].person != "bob"
+        return question if is_there and self._random.random() < 0.6 else None
 
     def _recent_question(self) -> str | None:
         """Return a question on the page whose sender is still there."""

@@ -59,13 +59,14 @@ class RequestReference:
             )
             require(causes, "OTHERS" if is_foreign else "UNRELATED", sentence)
         self._check_members(old, new, done)
+        self._check_senders(old, new)
         for writer in sent.begun:
             own = new.messages[writer.first_seq - 1]
             is_retry = any(at.is_withdrawn and _is_same_answer(at, own) for at in old.messages)
             require(not is_retry, "RETURNED", f"{writer.token} goes on with a withdrawn answer")
         if sent.is_alone:
             for request in done:
-                self._check_effect(request, old, new)
+                self._check_effect(request, old, new, sent)
             self._check_others_stay(old, new, sent)
         self._cleared = cleared[-1] if cleared else self._cleared
 
@@ -183,8 +184,8 @@ class RequestReference:
         is_own = request.person in (None, self.person_of(ending))
         if request.kind == "stop":
             return is_own and self._is_meant_by_stop(request, ending, old)
-        if request.kind == "withdraw":
-            return self._may_withdraw(request, ending, new)
+        if request.kind == "withdraw":  # Those that would have shared its answer go on waiting.
+            return not ending.joined and self._may_withdraw(request, ending, new)
         return is_own and request.kind == "regenerate"
 
     def _is_meant_by_stop(self, request: Request, message: Message, old: Snapshot) -> bool:
@@ -224,7 +225,7 @@ class RequestReference:
 
     # --- what a request must change -----------------------------------------------------------
 
-    def _check_effect(self, request: Request, old: Snapshot, new: Snapshot) -> None:
+    def _check_effect(self, request: Request, old: Snapshot, new: Snapshot, sent: Round) -> None:
         named = new.messages[request.seq - 1] if request.seq else None
         about = _request(request, old)
         match request.kind:
@@ -252,6 +253,34 @@ class RequestReference:
                 self._check_withdrawn_by_writer(request, old, new)
             case "stop":
                 self._check_stopped(request, old, new)
+            case "ask" | "begin" if request is sent.requests[0] and not old.has_tombstones:
+                self._check_due(request, old)
+
+    def _check_due(self, request: Request, old: Snapshot) -> None:
+        """A question gets a turn when it is next, and a broken answer when it is retried."""
+        body, told = request.body, request.told
+        posted = body.get("message") or body.get("request", {}).get("message", {})
+        id, about = posted.get("id") or body.get("question"), _request(request, old)
+        has_turn = "token" in told or told["state"] in ("paused", "stopped")
+        is_new = isinstance(id, str) and not old.seqs_of(question_with(id))
+        if is_new and not old.is_busy:
+            require("token" in told, "DUE", f"{about} is {told['state']} in an idle chat")
+        if old.state == "waiting" and old.view["turn"]["id"] == id and "regenerate" not in body:
+            require(has_turn or told["state"] == "abandoned", "DUE", f"{about} waits, but is next")
+        is_retry = body.get("retry", "wait_s" not in body) and not old.is_busy
+        if is_retry and id == old.broken_turn and old.turn_seq == old.head:
+            is_plain = not any(at.is_hidden or at.regeneration for at in old.page)
+            require(has_turn or not is_plain, "DUE", f"{about} does not retry a broken answer")
+
+    def _check_senders(self, old: Snapshot, new: Snapshot) -> None:
+        """A turn answers the questions of one sender (H10)."""
+        for each in new.messages:
+            if each.turn and (each.joined or "").startswith("id-") and each not in old.messages:
+                first, last = (
+                    self._questions[question_with(at)] for at in (each.turn, each.joined)
+                )
+                sentence = f"{each.seq} answers {first.person} and {last.person} together"
+                require(first.person == last.person or new.has_tombstones, "SENDER", sentence)
 
     def _check_erased(self, request: Request, old: Snapshot, new: Snapshot) -> None:
         named = old.messages[request.seq - 1]

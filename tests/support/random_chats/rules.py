@@ -4,8 +4,8 @@ from typing import Literal
 
 TurnRule = Literal["PAGE", "ENDING", "WINDOW", "FENCE", "ERASED", "ONCE", "STATUS"]
 StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE", "EFFECTS"]
-CallRule = StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING"]
-RequestRule = Literal["ROLE", "OTHERS", "NAMED", "UNRELATED", "REFUSAL"]
+CallRule = StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING", "UNKNOWN"]
+RequestRule = Literal["ROLE", "OTHERS", "NAMED", "UNRELATED", "REFUSAL", "DUE"]
 WindowRule = Literal["RETURNED", "MISSING", "PINNED", "KEPT", "PASSAGES", "SENDER", "AUDIENCE"]
 Rule = TurnRule | CallRule | RequestRule | WindowRule | Literal["COPY"]
 

@@ -195,6 +195,11 @@ class Snapshot:
         return self.view.get("status") == "tombstoned"
 
     @property
+    def waiting(self) -> int:
+        """How many questions wait for a turn."""
+        return self.view.get("turn", {}).get("waiting", 0)
+
+    @property
     def is_busy(self) -> bool:
         return self.state in ("running", "waiting", "paused")
 

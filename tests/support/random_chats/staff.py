@@ -22,7 +22,7 @@ class Staff:
             self.append_note: 0.5,
             self.reply: 0.7,
             self.note_for_staff: 0.3,
-            self.withdraw: 1.5,
+            self.withdraw: 5 if self._chat.now.waiting > 1 else 1.5,
             self.rename: 0.1,
             self.report_usage: 0.1,
         }

@@ -180,7 +180,9 @@ class TurnReference:
                 continue
             earlier = new.path(each.parent)
             ended = [at.seq for at in earlier if at.ending and at.turn and at.turn == each.turn]
-            require(not ended, "ENDING", f"{each.seq} follows the ending {ended} of its turn")
+            hidden = " and a hidden question" * any(at.question and at.is_hidden for at in earlier)
+            sentence = f"{each.seq} follows the ending {ended} of its turn{hidden}"
+            require(not ended, "ENDING", sentence)
             own = [at for at in (*earlier, each) if not at.is_kept]
             said = Counter(word for at in own for word in at.words)
             for word in each.words:

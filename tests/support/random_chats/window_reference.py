@@ -167,7 +167,9 @@ class WindowReference:
             own = questions[writer.question]
             later = of_kind(words[words.index(writer.question) + 1 :], "q")
             foreign = [word for word in later if questions[word].person != own.person]
-            require(not foreign, "SENDER", f"{about} has the later {foreign} of somebody else")
+            stopped = {at.turn for at in now.messages if at.ending == "stopped"}
+            kind = "stopped" if stopped.issuperset(map(id_of, foreign)) else "later"
+            require(not foreign, "SENDER", f"{about} has the {kind} {foreign} of somebody else")
             new = [word for word in later if number_of(word) > writer.begun_at]
             require(writer.steers or not new, "SENDER", f"{about} is steered by {new}")
             ended = {each.turn for each in now.messages} | {*map(id_of, self.appended)}
@@ -183,10 +185,10 @@ class WindowReference:
         """They stand just before their question, in each step of its answer (W10)."""
         if writer.passages:
             found = of_kind(words, "p")
-            is_revived = any(
-                at.ending == "abandoned" for at in now.messages[writer.first_seq - 1 :]
-            )
-            about += ", who was taken for dead," * is_revived
+            since = now.messages[writer.first_seq - 1 :]
+            has_left = any(at.ending == "abandoned" or at.parent != at.seq - 1 for at in since[1:])
+            has_left |= since[0].ending == "abandoned"
+            about += ", whose branch has changed," * has_left
             require(writer.passages == {*found}, "PASSAGES", f"{about} has the passages {found}")
             follows = words[words.index(found[-1]) + 1 :][:1]
             require(of_kind(follows, "q"), "PASSAGES", f"{about} has them before {follows}")

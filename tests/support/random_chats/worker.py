@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 from support.random_chats.call_reference import Call
 from support.random_chats.rounds import Origin, Writer
+from support.random_chats.rules import Broken, require
 from support.random_chats.snapshots import (
     Json,
     Kind,
     id_of,
     number_of,
     of_kind,
+    question_with,
     words_in,
     words_in_window,
 )
@@ -136,6 +138,8 @@ class Worker:
             if "takeover" in body:
                 chat.seen["takeover"] += 1
                 writer.has_taken_over = True
+                if sent.is_alone and not chat.site.has_faults:
+                    chat.calls.take_over(writer, chat.now)
             elif "regenerate" not in body:
                 sent.retried += [self._question] * (not is_new)
             elif not is_new:
@@ -241,6 +245,7 @@ class Worker:
         for listed in told.get("calls", ()):
             call = known[listed["name"]]
             call.id = listed["id"]
+            call.may_be_handed_out |= not self._holds_calls
             if call.needs_approval and not (listed["approved"] or call.is_guarded):
                 self._undecided.append(call)
             self._due.append((call, listed["arguments"]))
@@ -329,12 +334,18 @@ class Worker:
     async def _answer(self) -> None:
         word, reason = self._say("a"), self._random.choice(("stop",) * 6 + ("length",))
         body = {"messages": self._output.answer(self._text + word), "finish_reason": reason}
+        ending = "completed" if reason == "stop" else "length"
         if self._chat.happens("endings", 0.1):  # A writer may also name the ending itself.
-            body["ending"] = self._random.choice(("completed", "length"))
+            body["ending"] = ending = self._random.choice(("completed", "length"))
             del body["finish_reason"]
         if self._window and self._chat.happens("versions", 0.2):
             body["window_version"] = self._window["version"]
         await self._write(body, [word])
+        if (
+            word,
+            "completed" if ending == "length" else "length",
+        ) in self._chat.reference.round.stored:
+            raise Broken(f"ENDING: {word} has not ended as {ending}")
 
     async def _fail(self) -> None:
         reasons = {"error": "It broke.", "cause": "KeyError"} if self._random.random() < 0.3 else {}
@@ -355,7 +366,9 @@ class Worker:
         passages = [{"text": word, "title": "A page"} for word in words]
         self._owes_passages = False
         told = await self._write({"passages": passages}, reads=self._random.random() < 0.7)
-        if told and told["passages"] == len(words):
+        if told and not self._chat.references.windows.is_lowered:
+            is_whole = told["passages"] == len(told["sources"]) == len(words)
+            require(is_whole, "PASSAGES", f"only {told['sources']} of {words} fit")
             self.writer.passages = frozenset(words)
 
     async def _pass_refusal_on(self) -> None:
@@ -366,10 +379,11 @@ class Worker:
             return
         provider.check_remedy(self.writer, refusal, window, told)
         if "ask_again" in told:
+            self._chat.references.windows.tried.update(self._answered())
             self._note(told)
         elif await self._write({"ending": "failed", "refusal": refusal}) is None:
             is_own = self._ending == "failed" and refusal["status"] == 400
-            provider.refused |= {self._question} if is_own else set()
+            provider.refused.update(self._answered() if is_own else ())
 
     async def _reach_limit(self) -> None:
         await self._write({"ending": "step_limit"})
@@ -435,7 +449,7 @@ class Worker:
             arguments = random.choice(self._output.arguments) if random.random() < 0.15 else WHOLE
             calls.append(Call(self._say("c"), id, arguments, self.writer))
         if reason in ("content_filter", "PROHIBITED_CONTENT"):
-            chat.provider.refused.add(self._question)
+            chat.provider.refused.update(self._answered())
         calls[0].request = self._open_request
         is_cut = any(call.arguments == CUT for call in calls)
         if is_cut and reason is None:  # A gateway reports a good ending for cut arguments.
@@ -446,6 +460,8 @@ class Worker:
             if guarded := self._usable_guarded_word():
                 chat.reference.origins[guarded] = chat.reference.origins[call.word]
                 call.word, call.needs_approval, call.is_guarded = guarded, True, True
+            is_held = self._holds_calls and not isinstance(self._output, AiSdk)
+            call.may_be_handed_out = not is_held or chat.site.has_faults
             chat.calls.calls[call.word] = call
         return calls, reason
 
@@ -545,6 +561,8 @@ class Worker:
         assert self.writer is not None
         body, key = body | (self._read if reads else {}), self._chat.name("key")
         body |= {} if self._steers else {"steer": False}
+        if body.keys() & {"start", "running", "start_next"} or body.get("pause") is True:
+            self._chat.calls.note_start(body.get("start"))
         body |= self._settings()
         # The node may pause the turn at a call, and a question that waits ends a pause.
         self.writer.may_be_stopped |= self._chat.calls.has_guarded
@@ -591,6 +609,12 @@ class Worker:
         await together([send] * (1 + (dice > 0.95)))
         # Only the first of two responses may have had the token.
         return next((each for each in responses[::-1] if "token" in each), responses[-1])
+
+    def _answered(self) -> set[str]:
+        """Return its own question, and the first and the last of its turn."""
+        own = self._chat.now.messages[self.writer.seq - 1 : self.writer.seq]
+        ids = [id for each in own for id in (each.turn, each.joined) if id]
+        return {self._question, *map(question_with, ids)}
 
     def _say(self, kind: Kind) -> str:
         assert self.writer is not None
