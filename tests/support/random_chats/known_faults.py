@@ -1,7 +1,7 @@
 """The rules that the node breaks today.
 
-A chat that meets one of these faults ends, and the run goes on in a new chat. One with a seed is also
-a strict expected failure in `tests/turns/test_generated.py`, so its entry has to go when it is
+A chat that meets one of these faults ends, and the run goes on in a new chat. One with a seed is
+also a strict expected failure in `tests/turns/test_generated.py`, so its entry has to go when it is
 mended.
 """
 
@@ -40,8 +40,8 @@ KNOWN_FAULTS = {
     "the calls of a withdrawn answer are kept twice": Fault(
         None, r"ONCE: .* has \['z[cr].* twice", lambda windows: windows.has_kept
     ),
-    "a withdrawn answer that has got a late result cannot be regenerated": Fault(
-        None, r"STATUS: .*'regenerate'.* 'idempotency_conflict'.*'withdrawn-"
+    "a withdrawn answer that has got a late result cannot be asked again": Fault(
+        71, r"STATUS: .* 'idempotency_conflict'.*'withdrawn-"
     ),
     "a withdrawal fails if a step is erased meanwhile": Fault(
         None, r"STATUS: .*'withdraw'.* was erased, and takes no metadata"
@@ -53,7 +53,7 @@ KNOWN_FAULTS = {
         46, r"ENDING: .* follows the ending .* and a hidden question"
     ),
     "erasing an attempt leaves its text in the next": Fault(
-        None, r"ERASED: .* erase of the step \d+ has left .* in \['the step"
+        71, r"ERASED: .* erase of the step \d+ has left .* in \['the step"
     ),
     "a model reads somebody else's later question that was stopped": Fault(
         96, r"SENDER: .* has the stopped .* of somebody else"

@@ -209,7 +209,7 @@ class TurnReference:
         for word, ending in sent.stored:
             found = [new.messages[seq - 1] for seq in new.seqs_of(word)]
             # `CallTurnReference` knows whether a result's call was erased.
-            may_be_dropped = sent.erased or (word[1] == "r" and self._erased)
+            may_be_dropped = sent.erased or (word[1] == "r" and new.has_tombstones)
             require(found or may_be_dropped, "ONCE", f"{word} was acknowledged, but is not stored")
             has_ending = not (found and ending) or found[-1].ending == ending
             require(has_ending, "ENDING", f"{word} is not stored as {ending}")
