@@ -237,6 +237,11 @@ class RequestReference:
                 require(not left, "NAMED", f"{about} has left {left}{_beside(old)}")
             case "hide":
                 require(named.is_hidden, "NAMED", f"{about} has left it")
+                last = old.messages[old.turn_seq - 1] if old.state == "running" else None
+                if last is not None and (last.joined or last.turn) == named.stored.get("id"):
+                    require(new.state != "running", "NAMED", f"{about} has left its turn running")
+            case "regenerate" if "token" in request.told and not old.has_tombstones:
+                self._check_regenerated(request, old, new)
             case "unhide":
                 require(not named.is_hidden, "NAMED", f"{about} has left it hidden")
             case "rate":
@@ -255,6 +260,14 @@ class RequestReference:
                 self._check_stopped(request, old, new)
             case "ask" | "begin" if request is sent.requests[0] and not old.has_tombstones:
                 self._check_due(request, old)
+
+    def _check_regenerated(self, request: Request, old: Snapshot, new: Snapshot) -> None:
+        """Another answer to a question that has joined a turn is for all of its questions."""
+        id, draft = request.body["question"], new.messages[new.turn_seq - 1]
+        joined = [at for at in old.page if at.joined == id and at.words]
+        if joined and not any(each.is_hidden for each in old.page):
+            sentence = f"{id} is regenerated without {joined[0].turn}"
+            require(draft.turn == joined[0].turn, "NAMED", sentence)
 
     def _check_due(self, request: Request, old: Snapshot) -> None:
         """A question gets a turn when it is next, and a broken answer when it is retried."""

@@ -224,6 +224,11 @@ class Worker:
         )
         self.writer.begun_at = number_of(self._chat.word("q"))
         self._owes_passages = "query" in told
+        # An answer without content has lost the sources of any earlier passages.
+        has_content = told["messages"] or told.get("calls") or told.get("draft")
+        is_due = "passages" in self._options and not has_content and "takeover" in self._request
+        is_blank = not any(at.words or at.has_text for at in self._chat.now.messages[seq - 1 : seq])
+        require(self._owes_passages or not (is_due and is_blank), "PASSAGES", "no query is given")
         self._chat.reference.round.begun.append(self.writer)
         earlier = self._request.get("answer") or told.get("draft")
         if earlier and isinstance(self._output, AiSdk):
