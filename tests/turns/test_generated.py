@@ -41,17 +41,16 @@ def test_h8_h10_h11_w3_w11_a_random_chat_keeps_the_rules(seed: int) -> None:
     assert played(seed)["step"]
 
 
-def test_random_chats_use_every_route_and_every_kind_of_request() -> None:
-    """If this fails for a new feature, give it an action and a rule in `support.random_chats`."""
-    unused = all_uses() - NOT_OF_ONE_CHAT.keys()
+@pytest.mark.parametrize("use", sorted(all_uses() - NOT_OF_ONE_CHAT.keys()))
+def test_random_chats_use_every_route_and_every_kind_of_request(use: str) -> None:
+    """If a change of the actions makes the quick seeds miss something, more seeds are played."""
+    is_used = any(played(seed)[use] for seed in (*QUICK_SEEDS, *range(40)))
+
+    assert is_used, f"Give {use} an action and a rule in tests/support/random_chats."
+
+
+def test_only_routes_that_exist_are_exempt() -> None:
     assert NOT_OF_ONE_CHAT.keys() <= all_uses()
-
-    # If a change of the actions makes the quick seeds miss something, more seeds are played.
-    for seed in (*QUICK_SEEDS, *range(40)):
-        if not (unused := unused - played(seed).keys()):
-            break
-
-    assert not unused
 
 
 @pytest.mark.xfail(raises=LookupError, reason="The node has this fault.")

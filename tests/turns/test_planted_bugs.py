@@ -34,19 +34,19 @@ class Bug(NamedTuple):
 BUGS = {
     "a retry ignores the messages after the broken answer": Bug(
         "PAGE",
-        1,
+        7,
         "return seq == meta.head_seq or (writer.regenerate",
         "return seq in meta.branch or (writer.regenerate",
     ),
     "a writer whose turn was stopped may write to the next": Bug(
         "FENCE",
-        0,
+        4,
         'return self.state == "running" and self.turn.token == token',
         'return self.state == "running"',
     ),
     "an answer is placed after a question that its model has not read": Bug(
         "WINDOW",
-        2,
+        0,
         "before_seq = next(iter(unread), 0) if is_placed else 0",
         "before_seq = 0",
     ),
@@ -58,7 +58,7 @@ BUGS = {
     ),
     "a start is not recorded": Bug(
         "CANCELLED",
-        0,
+        1,
         "if id in turn.started or id in start]",
         "if id in turn.started]",
     ),
@@ -70,7 +70,7 @@ BUGS = {
     ),
     "a request that only waits retries": Bug(
         "WAITING",
-        0,
+        3,
         "if standing.ends_chat and not only_waits:",
         "if standing.ends_chat:",
     ),
@@ -82,7 +82,7 @@ BUGS = {
     ),
     "an unknown outcome keeps no place for the real result": Bug(
         "LATE",
-        0,
+        1,
         'open=outcome == "unknown")',
         "open=False)",
     ),
@@ -100,7 +100,7 @@ BUGS = {
     ),
     "a member stops the owner's answer": Bug(
         "OTHERS",
-        0,
+        2,
         'is_owner_free = stop.user == "" and not waiting',
         "is_owner_free = not waiting",
     ),
@@ -112,7 +112,7 @@ BUGS = {
     ),
     "rejecting one person's question hides another's": Bug(
         "OTHERS",
-        0,
+        9,
         "[each for each in asked if not senders.is_foreign(each, question)]",
         "asked",
     ),
@@ -124,7 +124,7 @@ BUGS = {
     ),
     "a regeneration copies nothing": Bug(
         "PAGE",
-        0,
+        1,
         "added = await history.added_behind(answer, cut_seq) or []",
         "added = []",
     ),
