@@ -106,7 +106,7 @@ BUGS = {
     ),
     "a withdrawal brings cleared calls back": Bug(
         "RETURNED",
-        0,
+        25,
         "return answer[-1].seq <= hiding.cleared_seq",
         "return False",
     ),
@@ -118,7 +118,7 @@ BUGS = {
     ),
     "one person's definition lifts a need for everybody": Bug(
         "UNAPPROVED",
-        0,
+        30,
         "has_members=ref.has_members)",
         "has_members=False)",
     ),
