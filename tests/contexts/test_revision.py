@@ -75,7 +75,8 @@ def ui_conversation(seed: int) -> list[dict[str, Any]]:
 
 
 @pytest.mark.filterwarnings("ignore:Only a store can recall")
-@pytest.mark.parametrize("revision", range(OLDEST_REVISION, PREVIOUS_REVISION + 1))
+@pytest.mark.sampled
+@pytest.mark.parametrize("revision", range(OLDEST_REVISION, PREVIOUS_REVISION + 1)[::-1])
 def test_w5_a_change_of_any_window_needs_a_new_revision(
     revision: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
