@@ -1,5 +1,7 @@
 """Random users, staff and workers break no rule of a chat; see `support.random_chats`."""
 
+import subprocess
+import sys
 from collections import Counter
 from functools import cache
 from pathlib import Path
@@ -8,6 +10,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from context_node.service.answers.live import drafts
+from support import random_chats
 from support.machine.effort import seeds
 from support.nodes.in_process import run
 from support.random_chats.known_faults import KNOWN_FAULTS
@@ -16,10 +19,13 @@ from support.random_chats.uses import all_uses
 
 pytestmark = pytest.mark.generated
 
-ROUNDS, SEEDS_MAX = 150, 100
+ROUNDS = 150
 
 QUICK_SEEDS = 3, 14, 24, 41, 64, 67, 91
 """Those of `make test`. They were chosen to reach the most branches of the code of turns."""
+
+SPARE_SEEDS = range(12)
+"""These are played too if a change of the actions makes another seed miss what it had."""
 
 NOT_OF_ONE_CHAT = {
     "remember": "A profile belongs to a user. tests/mixed/test_across_chats.py generates those.",
@@ -43,17 +49,28 @@ def test_h8_h10_h11_w3_w11_a_random_chat_keeps_the_rules(seed: int) -> None:
 
 @pytest.mark.parametrize("use", sorted(all_uses() - NOT_OF_ONE_CHAT.keys()))
 def test_random_chats_use_every_route_and_every_kind_of_request(use: str) -> None:
-    """If a change of the actions makes the quick seeds miss something, more seeds are played."""
-    is_used = any(played(seed)[use] for seed in (*QUICK_SEEDS, *range(40)))
+    is_used = any(played(seed)[use] for seed in (*QUICK_SEEDS, *SPARE_SEEDS))
 
     assert is_used, f"Give {use} an action and a rule in tests/support/random_chats."
+
+
+def test_the_references_import_nothing_of_the_product() -> None:
+    folder = Path(random_chats.__file__).parent
+    names = [path.stem for path in folder.glob("*_reference.py")]
+    modules = ", ".join(f"support.random_chats.{name}" for name in names)
+    program = f"import sys, {modules}; print(*sys.modules)"
+
+    loaded = subprocess.check_output([sys.executable, "-c", program], cwd=folder.parents[1])
+
+    assert len(names) >= 5
+    assert not [name for name in loaded.split() if name.startswith(b"context_")]
 
 
 def test_only_routes_that_exist_are_exempt() -> None:
     assert NOT_OF_ONE_CHAT.keys() <= all_uses()
 
 
-@pytest.mark.xfail(raises=LookupError, reason="The node has this fault.")
+@pytest.mark.xfail(raises=LookupError, reason="Once it is mended, delete it from known_faults.py.")
 @pytest.mark.parametrize(
     "name",
     [
@@ -63,8 +80,7 @@ def test_only_routes_that_exist_are_exempt() -> None:
     ],
 )
 def test_random_chats_do_not_meet_a_known_fault(name: str) -> None:
-    """If a change of the actions makes a fault's seed miss it, other seeds are played."""
-    for seed in (KNOWN_FAULTS[name].seed, *range(SEEDS_MAX)):
+    for seed in (KNOWN_FAULTS[name].seed, *SPARE_SEEDS):
         if played(seed)[f"known fault: {name}"]:
             raise LookupError(f"found by seed {seed}")
 

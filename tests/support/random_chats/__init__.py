@@ -11,14 +11,28 @@ after, and raise `Broken`. They import nothing of the node.
 
 Every text is a *word* that occurs nowhere else, so a search finds it in any format and any copy.
 
-| who acts | what checks it |
-| --- | --- |
-| `people`: the owner and a member | `turn_reference`: pages, endings and the order of windows |
-| `worker`, with its `provider` | `call_reference`: tool calls and approvals |
-| `staff`: the app's own code | `request_reference`: what a request must change, and may change |
-| `lives`: forks, deletion and erasure | `window_reference`: what a model must read, and must not |
-| `intruders`: people who go too far | `copy_reference`: what reaches a chat's forks |
+The actors:
 
-To add a feature, write its action as a method of one of the actors, give it a weight, and add its
-rule to a reference. `sites` runs the chats, and `known_faults` lists the rules that fail today.
+- `people`: the owner and a member. `intruders` are the same people when they go too far.
+- `worker`: the app's code for one turn, with its model's `provider`.
+- `staff`: the app's other code.
+- `lives`: forks, deletion and erasure.
+
+The references:
+
+- `turn_reference`: pages, endings and the order of windows.
+- `call_reference`: tool calls and approvals.
+- `request_reference`: what a request must change, and what it may change.
+- `window_reference`: what a model must read, and what it must not.
+- `copy_reference`: what reaches a chat's forks.
+
+To add a feature:
+
+1. Write its action as a method of an actor. Give it a weight in `weights` if it may meet others in
+   a round, and otherwise in `alone`. If a late repeat would undo something, also name it in
+   `chats.WITHOUT_FAULTS`.
+2. Add its rule to a reference, and a new rule's name to `rules`.
+
+`sites` runs the chats, `uses` names what they must use, and `known_faults` lists the rules that the
+node breaks today.
 """
