@@ -95,6 +95,38 @@ def test_a_dead_node_keeps_its_replicas_and_the_plan_reports_it() -> None:
     )
 
 
+@pytest.mark.parametrize("factor", [1, 3])
+def test_a_shard_with_a_dead_voter_keeps_its_size_while_its_leader_moves(factor: int) -> None:
+    nodes = [
+        NodeInfo(1, "a", alive=False),
+        NodeInfo(2, "c"),
+        NodeInfo(3, "a"),
+        NodeInfo(4, "a", draining=True),
+        NodeInfo(5, "b"),
+    ]
+    state = cluster(nodes, shard(7, 1, 3, 4, leader=3), factor=factor)
+    it = Cluster(state)
+    it.run()
+    assert voters(it.state.shards[0]) == [1, 2, 5]
+    assert it.moved() == least_moves(state) == 2
+
+
+def test_a_shard_with_a_dead_voter_gains_no_voter_if_all_its_live_voters_move() -> None:
+    nodes = [NodeInfo(1, "a", alive=False), *map(NodeInfo, range(2, 6), "aabc", strict=True)]
+    it = Cluster(cluster(nodes, shard(7, 1, 2, 3, leader=2, learners=[4, 5])))
+    it.run()
+    assert voters(it.state.shards[0]) == [1, 4, 5]
+
+
+def test_promoting_a_cordoned_learner_does_not_change_the_size_of_the_system_shard() -> None:
+    nodes = nodes_with(5, a=NodeInfo(1, cordoned=True))
+    state = cluster(nodes, shard(SYSTEM, 2, 3, learners=[1, 4, 5]))
+    assert plan(state, MANY).moves_left == 3
+    it = Cluster(state)
+    it.run()
+    assert voters(it.state.shards[0]) == [1, 2, 3, 4, 5]
+
+
 def test_a_dead_node_that_is_drained_is_replaced() -> None:
     dead = nodes_with(4, a=NodeInfo(3, alive=False, draining=True))
     it = Cluster(cluster(dead, shard(0, 1, 2, 3)))
@@ -220,6 +252,12 @@ def test_a_voter_stays_on_a_draining_node_if_a_majority_needs_it() -> None:
     assert (
         now.steps == () and "Shard 0 can't leave node 2: no other node may take it." in now.blocked
     )
+
+
+def test_a_dead_node_whose_voter_no_other_node_may_take_is_reported() -> None:
+    nodes = nodes_with(4, a=NodeInfo(3, alive=False, draining=True), b=NodeInfo(4, cordoned=True))
+    now = plan(cluster(nodes, shard(0, 1, 2, 3)), MANY)
+    assert now.blocked == ("Shard 0 can't leave node 3: no other node may take it.",)
 
 
 def test_a_single_voter_is_replaced_by_one_voter() -> None:

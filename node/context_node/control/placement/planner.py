@@ -118,9 +118,14 @@ class _View:
             key=lambda shard: shard.shard,
         )
         self._system = [shard for shard in cluster.shards if shard.shard == cluster.system_shard]
-        voting = [voter.node for shard in self._system for voter in _voters(shard)]
+        # A live learner counts like a voter, even on a cordoned node, because it may be promoted.
+        holders = [
+            replica.node
+            for shard in self._system
+            for replica in (*_voters(shard), *self._live(_learners(shard)))
+        ]
         self._system_factor = system_factor(
-            [n for n in self._nodes.values() if n.number in (*self._takers, *voting)]
+            [n for n in self._nodes.values() if n.number in (*self._takers, *holders)]
         )
         # The system shard is on every node, so it is placed without regard to the other shards.
         self._targets = self._place(self._ordinary) | self._place(self._system)
@@ -181,13 +186,16 @@ class _View:
                 costs[number] = 0
             else:
                 fixed += (number,)
-        size = max(self._wanted(shard), staying)
-        if not fixed:
+        if fixed:
+            # A shard with a dead voter keeps its size, since fewer voters would tolerate fewer
+            # failures. Draining voters count, or replacing one would change the target.
+            size = max(self._wanted(shard), len(_voters(shard)))
+        else:
             # Dead nodes may come back, so they count here: their absence does not make a replica
-            # surplus. A shard with a dead voter keeps its size, since fewer voters would tolerate
-            # fewer failures.
+            # surplus.
             kept_nodes = sum(not node.draining for node in self._nodes.values())
-            size = min(size, largest_odd(min(self._factor(shard), kept_nodes)))
+            size_max = largest_odd(min(self._factor(shard), kept_nodes))
+            size = min(max(self._wanted(shard), staying), size_max)
         size = max(size, needed)
         if size == 1 and len(self._usable) < self._factor(shard) and 0 in costs.values():
             # The cluster has just begun to grow. Once it has enough nodes, each gets a replica, so
@@ -394,7 +402,10 @@ class _View:
                 staying, key=lambda v: (self._nodes[v.node].cordoned, self._led[v.node], v.node)
             )
             return TransferLeader(shard.shard, best.node)
-        if ready and not self._keeps_spread(shard, ready, followers):
+        # A shard with a dead voter keeps its size, so it would never lose an extra voter again.
+        has_dead = any(not self._nodes[node].alive for node in self._targets[shard.shard])
+        would_grow = has_dead and 0 < len(followers) < len(leavers) <= len(ready)
+        if would_grow or (ready and not self._keeps_spread(shard, ready, followers)):
             # The leader stays for now, so the learner that replaces it must wait.
             for early in combinations(ready, len(ready) - 1):
                 if (early or followers) and self._keeps_spread(shard, early, followers):
@@ -436,9 +447,7 @@ class _View:
         return after or not (before and best)
 
     def _stuck(self, shard: ShardInfo) -> str | None:
-        draining = [
-            voter.node for voter in self._live(_voters(shard)) if self._nodes[voter.node].draining
-        ]
+        draining = [voter.node for voter in _voters(shard) if self._nodes[voter.node].draining]
         if draining and all(node in self._targets[shard.shard] for node in draining):
             return f"Shard {shard.shard} can't leave node {draining[0]}: no other node may take it."
         return None
