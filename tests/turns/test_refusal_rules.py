@@ -234,6 +234,23 @@ def test_a_refusal_counts_against_its_own_question_only_without_other_suspects()
     assert reasons == ["unknown", "filter"]
 
 
+@pytest.mark.parametrize(
+    ("pin", "tried"), [(1, [([2, 3], [2, 3])]), (2, [([1], [1])]), (3, [([1], [1])])]
+)
+def test_w3_no_trial_lacks_a_pinned_message_or_its_call_or_result(pin: int, tried: Any) -> None:
+    found = Suspects.among(
+        Reading(400, "filter", None, ""), with_tool(1, "filter"), (), 1_000, {pin}
+    )
+
+    assert trials(found) == tried
+
+
+def test_a_pinned_suspect_keeps_a_refusal_from_counting_against_the_next_question() -> None:
+    found = Suspects.among(Reading(400, "filter", None, ""), failed(1, "filter"), (), 1_000, {1})
+
+    assert (trials(found), found.reason_against_own(None)) == ([], "unknown")
+
+
 def test_a_trial_names_the_tools_that_it_leaves_out_and_the_first_refused_size() -> None:
     steps = said(2, call_part("a", "look"), tool("b"), tool("c"), turn="q1", refused="filter")
     found = suspects("filter", asked(1), steps)

@@ -18,7 +18,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import same_context
 from context_node.state.api.errors import ArchiveUnavailable, Unavailable
 from context_node.state.api.patched_metadata import NO_MEMBERS, overlaid
-from context_node.state.apply.switches import pinned_seqs
+from context_node.state.apply.switches import all_pins
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import BodyRow, Context
@@ -192,8 +192,7 @@ def with_patches(replica: Replica, context: Context, rows: Iterable[BodyRow]) ->
 def with_export_marks(context: Context, rows: Iterable[BodyRow]) -> Iterator[BodyRow]:
     """Add what an import needs to rebuild the window: `"pinned": true`, and `"cleared": true` for
     the messages that are hidden only because the chat was cleared."""
-    meta = context.meta
-    pins, cleared = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.only_cleared()
+    pins, cleared = all_pins(context), context.meta.only_cleared()
     for seq, body in rows:
         body = body[:-1] + PINNED if seq in pins else body
         yield seq, body[:-1] + CLEARED if seq in cleared else body

@@ -61,10 +61,6 @@ KNOWN_FAULTS = {
     "an erasure fails at a fork that lacks the message": Fault(
         29, r"STATUS: DELETE .* so the fork lacks it"
     ),
-    "a regeneration loses the pin of a message that it copies": Fault(
-        None, r"PINNED: .* lacks the pinned .*~copy~"
-    ),
-    "a refusal hides a pinned message": Fault(26, r"PINNED: a refusal hides"),
     "a member who is erased in a deleted chat stays a member": Fault(
         12, r"ROLE: after \['erase member'\] in a deleted chat"
     ),
@@ -96,9 +92,6 @@ KNOWN_FAULTS = {
     ),
     "a step moves before its question, to the calls of a withdrawn answer": Fault(
         77, r"WINDOW: .* has z[acr]\d+x before", lambda windows: windows.has_kept
-    ),
-    "a copy of a cleared chat loses its pins": Fault(
-        None, r"PINNED: .* lacks the pinned", lambda windows: windows.is_cleared_copy
     ),
 }
 

@@ -48,8 +48,6 @@ class WindowReference:
     was_rebuilt: bool = False
     has_kept: bool = False
     """Whether it has the calls of a withdrawn answer."""
-    is_cleared_copy: bool = False
-    """Whether it was copied, as by a fork, while it was cleared."""
     is_lowered: bool = False
     """Whether a refusal has lowered the budget."""
 
@@ -57,7 +55,6 @@ class WindowReference:
         forked, last_seq = deepcopy(self), len(copy.messages)
         forked.cleared_seq = min(self.cleared_seq, last_seq)
         forked.pinned = {seq for seq in self.pinned if seq <= last_seq}
-        forked.is_cleared_copy |= bool(self.cleared_seq)
         forked.unpinned = {seq for seq in self.unpinned if seq <= last_seq}
         return forked
 

@@ -419,11 +419,14 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
     meta = meta_upto(replace(old, version=version - 1), point.seq, point.seq)
     meta.status, meta.tombstoned_at_ms = ACTIVE, None
     meta.version, meta.revision = version, 1
-    meta.tree = replace(meta.tree, pins=(), omitted=tuple(without([(1, point.seq)], branch.ranges)))
+    meta.tree = replace(meta.tree, omitted=tuple(without([(1, point.seq)], branch.ranges)))
     meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)
     meta.sharing = Sharing(received_seq=old.sharing.received_seq, withheld_seq=point.withheld_seq)
     history, window = meta.history, meta.window
     history.prompt_seq, history.usage = prompt_seq, ()
+    # The window has the pins of the visible messages, and the tree those of the hidden ones.
+    hidden = Branch(without(branch.ranges, meta.visible().ranges))
+    meta.tree = replace(meta.tree, pins=tuple(seq for seq in meta.tree.pins if seq in hidden))
     # The fork's archive never had the erased text, so there is nothing to erase there.
     history.erasures = tuple(replace(e, revision=0) for e in history.erasures if e.seq in branch)
     history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq in branch)

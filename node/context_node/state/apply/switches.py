@@ -168,7 +168,7 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     if not stays:
         meta.tree = meta.tree.switched(head.seq, meta.last_seq, meta.version)
     # The tree keeps the pins that the new window cannot hold, for when their messages return.
-    pins, visible = {*meta.tree.pins, *pinned_seqs(context.window_extents())}, meta.visible()
+    pins, visible = all_pins(context), meta.visible()
     meta.tree = replace(meta.tree, pins=tuple(sorted(seq for seq in pins if seq not in visible)))
     hidden = head.hidden
     if switch.hiding:  # A message also leaves with a hidden one that it depends on.
@@ -212,6 +212,12 @@ def whole_messages(items: Iterable[Item]) -> dict[int, BodyWithInfo]:
         for item in items
         if type(item) is MessageItem and not item.is_changed()
     }
+
+
+def all_pins(context: Context) -> set[int]:
+    """Return the seqs of a context's pinned messages: those in its window, and those that are
+    hidden or on another branch."""
+    return {*context.meta.tree.pins, *pinned_seqs(context.window_extents())}
 
 
 def pinned_seqs(extents: Iterable[Extent]) -> set[int]:

@@ -77,6 +77,6 @@ def _copies(ref: ContextRef, originals: Sequence[Stored]) -> list[NewMessage]:
         named = {TURN: stored.marks.turn, JOINED: stored.marks.joined}
         if own := {field: ids[id] for field, id in named.items() if id in ids}:
             copy = marks.with_marks(copy, own | {ENDING: "stopped"})
-        is_hidden = ref.is_hidden(stored.seq)
-        copies.append(replace(copy, id=ids[stored.name], pinned=stored.is_pinned, hidden=is_hidden))
+        is_pinned, is_hidden = ref.is_pinned(stored.seq), ref.is_hidden(stored.seq)
+        copies.append(replace(copy, id=ids[stored.name], pinned=is_pinned, hidden=is_hidden))
     return copies

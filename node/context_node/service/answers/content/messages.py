@@ -66,10 +66,6 @@ class Stored:
         return bool(self.fields.get("erased"))
 
     @property
-    def is_pinned(self) -> bool:
-        return bool(self.fields.get("pinned"))
-
-    @property
     def is_question(self) -> bool:
         # Some formats send tool results with the role "user".
         return self.role == "user" and not calls.result_ids(self.parts)

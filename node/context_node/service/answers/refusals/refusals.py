@@ -23,6 +23,7 @@ from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.service.contexts.settings import ContextSettings
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import TurnResult
+from context_node.state.apply.switches import all_pins
 from context_node.state.shard.commands import LearnedLimit
 from context_node.state.shard.context import ACTIVE, extra_tokens
 from context_windows.preparation.new_messages import NewMessage
@@ -54,7 +55,7 @@ class Refusals:
         if ref.turn.refusals >= REPEATS_MAX:
             return result
         suspects = await self._suspects(ref, refusal)
-        trial = suspects and suspects.next_trial(ref.turn.trial)
+        trial = suspects and suspects.next_trial(ref.trial)
         budget = 0 if trial else await self._lower_budget(ref, refusal)
         if not (trial or budget):
             return result
@@ -78,7 +79,7 @@ class Refusals:
     async def mark(self, ref: ContextRef, refusal: Reading) -> Reason | None:
         """Return the mark `REFUSED` for an answer that ends with this refusal."""
         suspects = await self._suspects(ref, refusal)
-        return None if suspects is None else suspects.reason_against_own(ref.turn.trial)
+        return None if suspects is None else suspects.reason_against_own(ref.trial)
 
     async def lift_old_limits(self, ref: ContextRef) -> None:
         """Let a question try the whole budget again, because a provider's limit may have risen."""
@@ -107,7 +108,7 @@ class Refusals:
 
     async def _confirm_trial(self, ref: ContextRef) -> tuple[int, ...]:
         """Hide the proven suspects, without which the model has just spoken. Returns their seqs."""
-        if (trial := ref.turn.trial) is None or not trial.hides:
+        if (trial := ref.trial) is None or not trial.hides:
             return ()
         await self.log.writes.hide_all(ref.id, trial.hides)
         note = NewMessage("system", [{"type": "text", "text": trial.note}])
@@ -137,6 +138,6 @@ class Refusals:
         with ref.unchanged():
             held = held_ranges(ref.context.window_extents())
             messages = await history.within(merged([*held, *newest]))
-        earlier = [each for each in messages if each.seq < first_seq and not each.is_pinned]
+        earlier = [each for each in messages if each.seq < first_seq]
         own = [each for each in messages if each.seq >= first_seq]
-        return Suspects.among(refusal, earlier, own, self._used_tokens(ref))
+        return Suspects.among(refusal, earlier, own, self._used_tokens(ref), all_pins(ref.context))

@@ -9,9 +9,12 @@ a second piece of evidence:
 - A trial without it has helped the previous answer too, and now it alone makes the difference.
 
 Any other suspect is left out of one answer, and the next question tries the whole window again.
+
+A pinned message is in every trial (W3). It can still be a suspect, so that the refusal which it
+causes proves nothing against the turn's own question.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -46,19 +49,27 @@ class Suspects:
     """Those that the previous answer lacked, by exchange, the oldest first."""
     refused_tokens: int
     """The size of the first window that was refused for `left_out`, or else `used_tokens`."""
+    pinned: set[int]
+    """The earlier messages that no trial may leave out."""
 
     @classmethod
     def among(
-        cls, reading: Reading, earlier: Sequence[Stored], own: Sequence[Stored], used_tokens: int
+        cls,
+        reading: Reading,
+        earlier: Sequence[Stored],
+        own: Sequence[Stored],
+        used_tokens: int,
+        pins: Collection[int] = (),
     ) -> Suspects:
         """`earlier` are the window's messages before the turn's question, and `own` the others."""
         exchanges = _exchanges(earlier)
+        pinned = _with_tool_units(earlier, pins)
         unaccepted, mark = _since_last_accepted(exchanges)
         repeated = [each for each in unaccepted if _reason_of(each) == reading.reason != "unknown"]
         if reading.reason == "bytes":  # A lower budget mends all but one large upload.
             uploads = [at for at in repeated if _media(at[0]) and not any(map(_has_tools, at))]
             found = _seqs(*uploads)
-            return cls(reading, earlier, used_tokens, found, found, found, [], used_tokens)
+            return cls(reading, earlier, used_tokens, found, found, found, [], used_tokens, pinned)
         linked, dead = _linked(reading, earlier, own)
         refused = _seqs(*filter(_reason_of, unaccepted))
         seqs, refused_tokens = _read_left_out(mark) or ([], used_tokens)
@@ -67,12 +78,15 @@ class Suspects:
         has_sign = refused or left_out or reading.reason != "unknown"
         found = linked.union(*left_out, _seqs(*unaccepted) if has_sign else ())
         proven = dead | _seqs(*repeated)
-        return cls(reading, earlier, used_tokens, found, proven, refused, left_out, refused_tokens)
+        return cls(
+            reading, earlier, used_tokens, found, proven, refused, left_out, refused_tokens, pinned
+        )
 
     def next_trial(self, tried: Trial | None) -> Trial | None:
         """Return what to leave out after the refusal of the trial `tried`, if anything may help."""
         absent = set(tried.seqs if tried else ())
-        seqs = self.all | absent if absent else self._likeliest() or self.all
+        everything = self.all - self.pinned
+        seqs = everything | absent if absent else self._likeliest() - self.pinned or everything
         if seqs == absent:
             return None
         hides = seqs & self.proven.union(tried.hides if tried else ())
@@ -115,6 +129,18 @@ def _exchanges(messages: Sequence[Stored]) -> list[Exchange]:
         elif message.is_question or (message.role == "assistant" and not message.is_hidden):
             by_name[message.name] = [message]
     return [*by_name.values()]
+
+
+def _with_tool_units(messages: Sequence[Stored], pins: Collection[int]) -> set[int]:
+    """Return the pinned messages, and the calls and results without which a window loses them."""
+    units: dict[int, set[int]] = {}
+    callers: dict[str, int] = {}
+    for message in messages:
+        answered = [units[callers[id]] for id in calls.result_ids(message.parts) if id in callers]
+        unit = {message.seq}.union(*answered)
+        units |= dict.fromkeys(unit, unit)
+        callers |= {call.id: message.seq for call in calls.tool_calls(message.parts)}
+    return set[int]().union(*[units[seq] for seq in pins if seq in units])
 
 
 def _since_last_accepted(exchanges: Sequence[Exchange]) -> tuple[Sequence[Exchange], object]:

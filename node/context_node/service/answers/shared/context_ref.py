@@ -12,10 +12,11 @@ from context_node.service.lookups import require_context
 from context_node.service.tool_rules import ToolRules, rules_of
 from context_node.state.api.errors import Stale
 from context_node.state.apply.checks import check_active, check_version, conflict
+from context_node.state.apply.switches import all_pins
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta
 from context_node.state.shard.members import member_fields
-from context_node.state.shard.turns import Turn
+from context_node.state.shard.turns import Trial, Turn
 from context_node.state.window.stored_items import info_decoder
 
 
@@ -104,6 +105,16 @@ class ContextRef:
     def is_hidden(self, seq: int) -> bool:
         """Whether a message is hidden from the model, or cleared."""
         return any(each.first <= seq <= each.last for each in self.meta.hidden())
+
+    def is_pinned(self, seq: int) -> bool:
+        """Whether a message is pinned, even if it is hidden or on another branch."""
+        return seq in all_pins(self.context)
+
+    @property
+    def trial(self) -> Trial | None:
+        """The newest turn's trial. It is void once one of its messages has been pinned (W3)."""
+        trial = self.turn.trial
+        return trial if trial and all_pins(self.context).isdisjoint(trial.seqs) else None
 
     def check_answerable(self, question: Stored) -> None:
         """Raise unless a model may read this question."""

@@ -112,7 +112,7 @@ class Replies:
         switch to another branch can."""
         with ref.unchanged():
             unread = await StoredAnswers(self.log.histories, ref).unread_questions(envelope.steers)
-        trial = ref.turn.trial or Trial((), "")
+        trial = ref.trial or Trial((), "")
         if unread or trial.seqs:
             read = replace(read, without=(*trial.seqs, *unread), note=trial.note, base=None)
         stepped = await self._read_window(ref, envelope, read, draft_seq)
