@@ -8,6 +8,7 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -328,8 +329,9 @@ def test_export_and_import_reproduce_the_contexts(node: RunningNode, tmp_path: P
             get(where, "/v1/contexts/chat-003")["used_tokens"] <= 700 for where in (node, other)
         ]
     assert used == [True, True]
+    new_uid = {"ancestry": ANY}
     assert [without_times(line) for line in exported_lines(second.stdout)] == [
-        without_times(line) for line in exported_lines(first.stdout)
+        without_times(line) | new_uid for line in exported_lines(first.stdout)
     ]
 
 
@@ -579,11 +581,14 @@ def test_an_imported_fork_has_only_its_own_branches(node: RunningNode) -> None:
     exported = run_command("export", "--url", node.url).stdout
     done = imported(node, "-", "--prefix", "b", stdin=exported)
 
-    assert done.returncode == 0 and b"other seqs than in the file: 1" in done.stderr
+    assert done.returncode == 0 and b"other seqs" not in done.stderr
     assert get(node, "/v1/contexts/bf")["metadata"]["forked_from"] == "ba"
     page = get(node, "/v1/contexts/bf/messages")
     assert [each["parts"][0]["text"] for each in page["messages"]] == ["Hi", "Copied", "One"]
-    assert page["siblings"] == {"3": [3, 4]}
+    assert page["siblings"] == {"4": [4, 5]}
+    for prefix in "b", "":  # Neither the import nor the original gains a message.
+        again = imported(node, "-", "--prefix", prefix, stdin=exported)
+        assert again.returncode == 0 and get(node, f"/v1/contexts/{prefix}f")["last_seq"] == 5
 
 
 @pytest.mark.slow

@@ -231,7 +231,7 @@ async def test_h8_an_erasure_during_the_copy_reaches_the_fork(
     async def erase_first(*arguments: Any, **keywords: Any) -> Any:
         monkeypatch.undo()
         await service.erasures.erase_message("c1", 1)
-        assert await service.erasures.find_forks("c1", 1, "") == ([], True)
+        assert (await service.descendants.find("c1", "")).forks == []
         return await step(*arguments, **keywords)
 
     monkeypatch.setattr(service.loads, before, erase_first)

@@ -12,7 +12,7 @@ from context_node.base.security.key_format import Scope
 from context_node.cli.commands import main
 from context_node.cluster.replication import command_needs
 from context_node.cluster.replication.maintenance.context_cache import context_bytes
-from context_node.service.privacy import message_erasures
+from context_node.service.privacy import copies, message_erasures
 from context_node.state.api.errors import Unavailable
 from context_node.state.apply import erasures
 from context_node.state.shard.audit import NO_ACTOR
@@ -62,7 +62,7 @@ async def test_h8_an_erasure_says_if_its_list_of_forks_is_incomplete(
     async def fail(*_arguments: Any) -> None:
         raise Unavailable("The shard has no leader.")
 
-    monkeypatch.setattr(message_erasures, "FORKS_MAX", 1)
+    monkeypatch.setattr(copies, "FORKS_MAX", 1)
     async with served(tmp_path, shards=2) as one:
         await one.chat("chat", "My password is swordfish.", "Thanks.")
         for name in ("a", "b"):
@@ -72,7 +72,7 @@ async def test_h8_an_erasure_says_if_its_list_of_forks_is_incomplete(
         cut = await asyncio.to_thread(CliRunner().invoke, main, words)
         monkeypatch.setattr(one.node.service.lists, "read_index", fail)
         # A public fork may still have the text, so the caller has to try again.
-        with pytest.raises(AssertionError, match="unavailable"):
+        with pytest.raises(AssertionError, match="outcome_unknown"):
             await one.ask("DELETE", "/contexts/chat/messages/2")
 
         assert "copy of it:\n  a\nNot all forks" in cut.stdout

@@ -155,7 +155,7 @@ def test_h8_followers_apply_an_erasure_without_waiting_for_a_tick(
 
         erasures = leader.node.service.erasures
         erased = await leader.run(erasures.erase_message("c0", 1))
-        await leader.run(erasures.find_forks("c0", 1, ""))  # as the route does
+        await leader.run(leader.node.service.descendants.find("c0", ""))  # as the route does
 
         await asyncio.sleep(TICK_S)
         versions = sorted([await local_version(life) for life in world.lives])

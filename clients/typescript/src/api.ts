@@ -420,8 +420,8 @@ export interface components {
          *     are no messages. `instructions` and `tools` are returned only when you get, put or create a
          *     single context.
          *
-         *     An API key without the scope `read` sees no content: `instructions` and `tools` are absent,
-         *     `metadata` is empty, and `preview` is null.
+         *     An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
+         *     are absent, `metadata` is empty, and `preview` is null.
          */
         ContextResponse: {
             id: string;
@@ -507,6 +507,7 @@ export interface components {
              * @enum {string}
              */
             role?: "member" | "owner" | "visitor";
+            ancestry?: components["schemas"]["Ancestry"];
         };
         /**
          * PolicyResponse
@@ -605,6 +606,30 @@ export interface components {
             approved?: string[];
         };
         /**
+         * Ancestry
+         * @description A context's place in its family of forks.
+         *
+         *     - `uid` tells the context from others that have had its id. Unlike `incarnation`, it survives a
+         *       restore.
+         *     - `ancestors` has the contexts that it was forked from, the root first and its source last.
+         */
+        Ancestry: {
+            /** @default  */
+            uid: string;
+            /** @default [] */
+            ancestors: components["schemas"]["Ancestor"][];
+        };
+        /**
+         * Ancestor
+         * @description A context from which a fork has messages. `seq` is the last seq that the fork has inherited
+         *     from it.
+         */
+        Ancestor: {
+            id: string;
+            uid: string;
+            seq: number;
+        };
+        /**
          * ContextsResponse
          * @description A page of contexts. `next_cursor` is null on the last page.
          */
@@ -616,9 +641,10 @@ export interface components {
          * ErasedResponse
          * @description The result of erasing a message.
          *
-         *     - `forks`: the ids of contexts that were copied from this one, and may still have the message.
-         *     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
-         *       shard is unavailable, or the API key lacks the scope `read`.
+         *     - `forks`: the ids of contexts that were copied from this one or from its owner's forks, and may
+         *       still have the message.
+         *     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many,
+         *       or if the API key lacks the scope `read`.
          *     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
          *     - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
          */
@@ -1201,6 +1227,8 @@ export type Recall = components['schemas']['Recall'];
 export type UsageSum = components['schemas']['UsageSum'];
 export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type TurnView = components['schemas']['TurnView'];
+export type Ancestry = components['schemas']['Ancestry'];
+export type Ancestor = components['schemas']['Ancestor'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];

@@ -51,6 +51,7 @@ from context_windows.readers import (
     swe_agent,
 )
 from context_windows.readers.attachments import DAMAGE, ExportFiles, PartContents
+from context_windows.readers.fork_gaps import fork_gaps, with_placeholders
 from context_windows.readers.rows import (
     CHAT_IDS,
     ROLES,
@@ -161,6 +162,11 @@ class Conversation:
     there is no such restriction."""
     cleared_seq: int = 0
     """The chat was cleared up to this sequence number; 0 if it was not."""
+    ancestry: dict[str, Any] | None = field(default=None, kw_only=True)
+    """The chat's place in its family of forks, if an export includes it."""
+    gaps: tuple[tuple[int, int], ...] = field(default=(), kw_only=True)
+    """For an exported fork, the ranges of sequence numbers that were on its source's other
+    branches. `messages` has a placeholder for each, so that the fork keeps the source's numbers."""
     notes: Counter[str] = field(default_factory=Counter, compare=False)
     """Counts of how the file was interpreted, to report to the user. Each key is a plural phrase,
     such as "Repeated lines, read once"."""
@@ -636,12 +642,16 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     if not rows and not is_like_export:
         return Conversation(_context_id(given, record), [], {}, Counter(["empty conversations"]))
     reader = RowReader(roles)
-    messages, seqs = _renumbered(_read_rows(reader, rows, others), reader.notes)
+    read = _read_rows(reader, rows, others)
+    gaps = fork_gaps(record, read) if is_like_export and all(map(is_exported, rows)) else ()
+    messages, seqs = _renumbered(with_placeholders(read, gaps), reader.notes)
     head_seq = _pop_head_seq(others, seqs, len(messages))
     withheld_seq = _pop_last_seq(others, "withheld_seq", seqs)
     cleared_seq = min(_pop_last_seq(others, "cleared_seq", seqs), len(messages))
     config = _pop_config(others)
     named = others.pop("named_policy") if isinstance(others.get("named_policy"), dict) else None
+    has_ancestry = "uid" in object_or_empty(others.get("ancestry"))
+    ancestry = others.pop("ancestry") if has_ancestry else None
     is_deleted = others.get("deleted") is True
     if is_deleted:
         del others["deleted"]
@@ -662,6 +672,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         is_deleted=is_deleted,
         withheld_seq=withheld_seq,
         cleared_seq=cleared_seq,
+        ancestry=ancestry,
+        gaps=gaps,
         notes=reader.notes,
         user_sources=[record, object_or_empty(metadata), *reader.user_rows],
         is_export=is_export and is_like_export and all(map(is_exported, rows)),
@@ -769,8 +781,8 @@ def _as_new(message: dict[str, Any], seq: int, seqs: dict[int, int]) -> dict[str
     """Prepare a message to be appended with the sequence number `seq`: remove the fields that the
     store assigns, and renumber its `parent`.
 
-    `seqs` maps the file's sequence numbers to the new numbers. They differ if the file contains a
-    fork or only part of a history. If the parent is not in the file, the message follows the
+    `seqs` maps the file's sequence numbers to the new numbers. They differ if the file contains
+    only part of a history. If the parent is not in the file, the message follows the
     previous message.
     """
     if message.get("seq") not in (None, seq):

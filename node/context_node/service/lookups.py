@@ -301,6 +301,7 @@ def context_view(
         withheld_seq=meta.sharing.withheld_seq or UNSET,
         turn=UNSET if meta.turn is None else meta.turn.view,
         members=members_of(metadata) or UNSET,
+        ancestry=meta.full_ancestry,
     )
 
 

@@ -40,6 +40,7 @@ from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
 from context_node.service.privacy.copies import Copies
+from context_node.service.privacy.descendants import Descendants
 from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
@@ -203,15 +204,12 @@ class Service:
             upload_bytes_per_second=upload_bytes_per_second,
             random_bytes=random_bytes,
         )
-        self.erasures = MessageErasures(
-            **common,
-            quote_cleanups=self.quote_cleanups,
-            files=self.files,
-            lists=self.lists,
-            loader=loader,
+        self.erasures = MessageErasures(**common, quote_cleanups=self.quote_cleanups, loader=loader)
+        self.descendants = Descendants(self.reads, self.lists, self.files, feature_level)
+        self.copies = Copies(self.erasures, self.descendants)
+        self.member_erasures = MemberErasures(
+            self.erasures, self.reads, self.lists, self.writes, self.descendants
         )
-        self.copies = Copies(self.erasures, self.reads, self.lists)
-        self.member_erasures = MemberErasures(self.erasures, self.reads, self.lists, self.writes)
         self.appends = Appends(
             **common,
             windows=self.windows,
@@ -274,6 +272,7 @@ class Service:
             files=self.files,
             histories=histories,
             tenants=self.tenants,
+            feature_level=feature_level,
         )
         self.profiles = Profiles(
             **common,
@@ -305,7 +304,12 @@ class Service:
             feature_level=feature_level,
         )
         self.forks = Forks(
-            **common, loads=self.loads, files=self.files, loader=loader, random_bytes=random_bytes
+            **common,
+            loads=self.loads,
+            files=self.files,
+            loader=loader,
+            random_bytes=random_bytes,
+            feature_level=feature_level,
         )
         if router is not None:
             router.serve(vars(self).values())

@@ -51,6 +51,7 @@ class Migration:
 MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # The fields that records have gained in 0.5.
     Migration(),  # Those of 0.6.
+    Migration(),  # Those of 0.7.
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""

@@ -58,9 +58,6 @@ KNOWN_FAULTS = {
     "a model reads somebody else's later question that was stopped": Fault(
         96, r"SENDER: .* has the stopped .* of somebody else"
     ),
-    "an erasure fails at a fork that lacks the message": Fault(
-        29, r"STATUS: DELETE .* so the fork lacks it"
-    ),
     "a member who is erased in a deleted chat stays a member": Fault(
         12, r"ROLE: after \['erase member'\] in a deleted chat"
     ),

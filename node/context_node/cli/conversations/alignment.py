@@ -30,15 +30,18 @@ def align(
     messages: Sequence[Message],
     last_seq: int,
     noted: Container[int] = (),
+    gaps: Container[int] = (),
 ) -> Alignment:
     """Match a file's `messages` with the `stored` ones of all branches, from their beginning.
 
     `noted` are the numbers, from 1, of the messages that have notes for files. An earlier import
-    may have stored each such file, its note, or neither.
+    may have stored each such file, its note, or neither. `gaps` are the numbers of a fork's
+    placeholders, which are only appended where they keep the later seqs.
     """
     children = defaultdict[int, list[Message]](list)
     for each in stored:
-        children[each.get("parent", each["seq"] - 1)].append(each)
+        if not (each["seq"] in gaps and each.get("erased")):
+            children[each.get("parent", each["seq"] - 1)].append(each)
     read, ids = [*map(stored_form, messages)], {each.get("id") for each in stored}
     given = [_Given(each, number in noted) for number, each in enumerate(read, 1)]
     seqs, new, edited, taken = [0], list[Message](), 0, set[int]()
@@ -46,7 +49,11 @@ def align(
     first_question = next((at for at, each in enumerate(read) if each["role"] == "user"), None)
     for number, message in enumerate(read):
         parent = seqs[message.get("parent", number)]
-        free = [each for each in children[parent] if each["seq"] not in taken]
+        is_gap = number + 1 in gaps
+        if is_gap and last_seq + len(new) != number:
+            seqs.append(parent)
+            continue
+        free = [each for each in children[parent] if each["seq"] not in taken and not is_gap]
         found = next((each for each in free if _is_same(each, given[number])), None)
         found = found or next((each for each in free if each.get("erased")), None)
         is_first_question = number == first_question and "id" not in message
@@ -71,7 +78,9 @@ def align(
             changed["id"] = f"{message['id']}{_REPLACED}{seq}"
         new.append(changed if parent == seq - 1 else {**changed, "parent": parent})
         seqs.append(seq)
-    first = next((at for at, each in enumerate(read, 1) if each["role"] != "system"), 0)
+    first = next(
+        (at for at, each in enumerate(read, 1) if each["role"] != "system" and at not in gaps), 0
+    )
     has_start = any(each["role"] != "system" for each in stored)
     return Alignment(seqs, new, edited, is_same_chat and (not has_start or seqs[first] <= last_seq))
 

@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from context_node.cli.conversations.alignment import align
+from context_node.cli.conversations.ancestries import imported_ancestry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.conversations.owners import OwnerFinder, other_user
 from context_node.cli.remote.client import REQUEST_ERRORS, context_path, find_context, reason
@@ -27,6 +28,7 @@ from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import policy_for_request
 from context_node.state.api.requests import FORKED_FROM
+from context_node.state.shard.branches import seqs_in
 from context_windows.readers.attachments import (
     NOTED_FILES,
     File,
@@ -182,6 +184,8 @@ class Importer:
         count, is_at_end = done + len(new), new or head_seq == done == len(conversation.messages)
         if is_at_end and conversation.head_seq is not None and seqs[conversation.head_seq] != count:
             await self._switch(path, seqs[conversation.head_seq], count)
+        if conversation.gaps and all(seqs[last + 1] == last + 1 for _, last in conversation.gaps):
+            await self._client.request("PUT", path, {"gaps": conversation.gaps})
         if conversation.withheld_seq:
             await self._client.request("PUT", path, {"withheld_seq": conversation.withheld_seq})
         if conversation.is_deleted:
@@ -203,6 +207,13 @@ class Importer:
     async def _config(self, conversation: Conversation) -> dict[str, Any]:
         """Return the settings of a conversation's context, and create the policy that they name."""
         config = dict(conversation.config)
+        if conversation.ancestry is not None:
+            prefix = self._options.prefix
+            try:
+                ancestry = await imported_ancestry(self._client, conversation.ancestry, prefix)
+            except msgspec.ValidationError as error:
+                raise ImportFailed(f"Its `ancestry` is invalid: {error}.") from None
+            config["ancestry"] = msgspec.to_builtins(ancestry)
         if self._options.model is not None:
             config["model"] = self._options.model
         if self._options.budget is not None:
@@ -236,7 +247,11 @@ class Importer:
             stored += page["messages"]
             after = page["next"]
         seqs, new, edited, is_same_chat = align(
-            stored, conversation.messages, found["last_seq"], conversation.contents
+            stored,
+            conversation.messages,
+            found["last_seq"],
+            conversation.contents,
+            {*seqs_in(conversation.gaps)},
         )
         if not is_same_chat:
             raise ImportFailed(
@@ -350,7 +365,7 @@ def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
     """Return the conversation with `prefix` before its id. If it was forked from another
     conversation, its reference to that conversation gets the prefix too."""
     config, metadata = conversation.config, conversation.config.get("metadata")
-    # When a message is erased, this reference finds the forks that may still have a copy.
+    # An erasure finds a fork of an older export by this reference.
     if isinstance(metadata, dict) and isinstance(source := metadata.get(FORKED_FROM), str):
         config = {**config, "metadata": {**metadata, FORKED_FROM: prefix + source}}
     return replace(conversation, id=prefix + conversation.id, config=config)

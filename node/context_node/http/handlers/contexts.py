@@ -49,6 +49,7 @@ from context_node.http.schema.responses import ContextsResponse
 from context_node.http.users import User, no_such_chat, require_role
 from context_node.service.contexts.writes import GENERATED_ID_BYTES
 from context_node.service.pages.shown_ids import last_shown
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import (
     ContextNotFound,
     InvalidRequest,
@@ -68,11 +69,13 @@ from context_node.state.api.requests import (
 )
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
+from context_node.state.shard.branches import Branch, count_in
 from context_node.state.shard.members import MEMBER, role_of, with_owner
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
 from context_windows.messages.shapes import FormatError
+from context_windows.window.ranges import merged
 
 routes = Routes("Contexts", errors=WRITE_ERRORS)
 
@@ -88,6 +91,8 @@ async def put_context(
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
     context restores it."""
     operation = await _put(call, body, key)
+    if operation.gaps:
+        await _check_gaps(call, context_id, Branch([*operation.gaps]))
     if call.user is not None:
         operation = await _for_user(call, call.user, context_id, operation)
     writes = call.service.writes
@@ -100,6 +105,16 @@ async def put_context(
     if is_created:
         call.report_created(context_id)
     return shown_context(call, await _withheld(call, view, body))
+
+
+async def _check_gaps(call: Call, context_id: str, gaps: Branch) -> None:
+    """An erasure skips a gap, so only tombstones may become one."""
+    count = 0
+    async for chunk in call.service.reads.export(context_id, True, True):
+        for stored in map(msgspec.json.decode, chunk.splitlines()):
+            count += stored["seq"] in gaps and stored.get("erased", False)
+    if count != count_in(gaps.ranges):
+        raise Unprocessable("gaps may only have the seqs of tombstones.", field="gaps")
 
 
 async def _for_user(call: Call, user: User, context_id: str, operation: PutContext) -> PutContext:
@@ -203,6 +218,8 @@ async def create_context(call: Call, body: ContextBody, key: str | None) -> Cont
     # Generated ids sort by time. With an idempotency key, the id is derived from that key and the
     # caller, so a retry gets the same context.
     identity, operation = call.identity, await _put(call, body, key)
+    if operation.gaps:
+        raise InvalidRequest("A new context has no gaps; leave them out.", field="gaps")
     context_id = call.service.writes.new_id(identity.prefix, identity.key_id, key)
     view = (await call.service.writes.put_context(context_id, operation)).view
     call.report_created(view.id)
@@ -214,7 +231,8 @@ async def fork_context(call: Call, context_id: str, body: ForkBody, key: str | N
     """Copy a conversation, up to a given message, into a new context.
 
     The copy, called a fork, gets the original's settings and the window that the original had at
-    that message. The fork's metadata records its origin in `forked_from` and `forked_at_seq`.
+    that message. The fork's metadata shows its origin in `forked_from` and `forked_at_seq`, and its
+    `ancestry` records it.
     """
     limits, identity = call.limits, call.identity
     if body.metadata is not None:
@@ -280,8 +298,19 @@ async def _put(call: Call, body: ContextBody, key: str | None) -> PutContext:
         check_metadata(body.metadata, "metadata", call.limits.metadata_bytes_max)
     if body.needs_approval is None and body.may_need_approval:
         raise InvalidRequest("Give needs_approval too, or an empty list.", field="needs_approval")
+    ancestry, gaps = body.ancestry, tuple(merged(body.gaps or ()))
+    if any(first > last for first, last in body.gaps or ()):
+        raise InvalidRequest("Each of gaps is [from_seq, to_seq], in this order.", field="gaps")
+    if ancestry or gaps:
+        if call.user is not None:
+            raise InvalidRequest("Only an import sets ancestry and gaps.", field="user")
+        # Until the upgrade is finalized, an imported fork is known by its metadata, like any other.
+        if not await call.service.feature_level.has(ANCESTRY_LEVEL):
+            ancestry, gaps = None, ()
     return msgspec.structs.replace(
         _settings(call, body),
+        ancestry=ancestry or UNSET,
+        gaps=gaps or UNSET,
         token_budget=budget_choice(body.token_budget, body.follow_policy),
         metadata=body.metadata,
         recount=body.recount is True,
@@ -415,7 +444,7 @@ def shown_context(call: Call, view: ContextView) -> ContextView:
         view = msgspec.structs.replace(view, role=call.role)
     if call.may_read:
         return view
-    view = msgspec.structs.replace(view, members=UNSET)
+    view = msgspec.structs.replace(view, members=UNSET, ancestry=UNSET)
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)
 
 

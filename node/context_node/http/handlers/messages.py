@@ -203,9 +203,8 @@ async def _erase(
     """Erase the message `seq` last, so that a retry still finds the other `steps` by it."""
     service, prefix, renew = call.service, call.identity.prefix, call.environment.renew_deadline
     seqs = [*sorted(steps, reverse=True), seq]
-    result, reached = await service.copies.erase(context_id, seqs, prefix, call.actor(), renew)
-    forks, is_complete = await service.erasures.find_forks(context_id, seq, prefix)
-    forks = [id for id in forks if id not in reached]
+    erased = await service.copies.erase(context_id, seqs, prefix, call.actor(), renew)
+    result, forks, is_complete = erased.erasing, erased.other_forks, erased.has_all_forks
     # The ids of other contexts are not shown to a write-only key, nor to a member.
     if forks and (call.role == "member" or not call.may_read):
         forks, is_complete = [], False

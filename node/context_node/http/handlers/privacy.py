@@ -106,10 +106,9 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
 
 async def _erase_as_member(call: Call, user: str, prefix: str, is_dry_run: bool) -> list[str]:
     members, renew = call.service.member_erasures, call.environment.renew_deadline
-    shared = await members.chats_of(user, prefix)
-    for context_id in () if is_dry_run else shared:
-        await members.erase(context_id, user, call.actor("selector"), renew)
-    return shared
+    if is_dry_run:
+        return await members.chats_of(user, prefix)
+    return await members.erase(user, prefix, call.actor("selector"), renew)
 
 
 @routes.add(

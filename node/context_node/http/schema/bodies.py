@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.http.schema.queries import Cursor, Format, Prefix
+from context_node.state.api.ancestry import Ancestry
 from context_node.state.api.answers import Ending
 from context_node.state.api.fields import (
     MESSAGE,
@@ -140,6 +141,12 @@ class ContextBody(SettingsBody, frozen=True):
     The range is extended if it would separate a question from its answer. Exports include this
     field, so the restriction survives an import.
     """
+    ancestry: Ancestry | None = None
+    """For imports: the place of a new context in its family of forks. An existing context keeps
+    its own."""
+    gaps: Annotated[list[tuple[Seq, Seq]], Meta(max_length=100_000)] | None = None
+    """For imports: the inclusive ranges of a fork's tombstones that stand for the other branches of
+    its source. They are not shown as variants."""
 
 
 class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

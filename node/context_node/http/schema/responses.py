@@ -265,9 +265,10 @@ class Message(msgspec.Struct, frozen=True):
 class ErasedResponse(msgspec.Struct, frozen=True):
     """The result of erasing a message.
 
-    - `forks`: the ids of contexts that were copied from this one, and may still have the message.
-    - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many, a
-      shard is unavailable, or the API key lacks the scope `read`.
+    - `forks`: the ids of contexts that were copied from this one or from its owner's forks, and may
+      still have the message.
+    - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many,
+      or if the API key lacks the scope `read`.
     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
     - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
     """
@@ -637,6 +638,7 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
     fields |= {name: view[name] for name in ("withheld_seq", "cleared_seq") if name in view}
+    fields |= {"ancestry": view["ancestry"]} if "ancestry" in view else {}
     approvals = {name: view.get(name, []) for name in ("needs_approval", "may_need_approval")}
     fields |= approvals if any(approvals.values()) else {}
     return fields | {"deleted": True} if view["status"] == "tombstoned" else fields

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, reserve_memory
@@ -80,6 +81,7 @@ NO_CHANGE = PutContext()
 _NON_WINDOW_FIELDS: dict[str, Any] = {
     **dict.fromkeys(("metadata", "default_metadata", "retention", "key", "needs_approval")),
     "may_need_approval": (),
+    **dict.fromkeys(("ancestry", "gaps"), UNSET),
 }
 
 
@@ -135,6 +137,8 @@ class ContextSettings:
             approvals=None
             if request.needs_approval is None
             else approvals_of(request.needs_approval, request.may_need_approval),
+            ancestry=request.ancestry or None,
+            gaps=request.gaps or None,
         )
 
     async def put(
@@ -543,6 +547,7 @@ def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) 
         command.settings_hash in ("", meta.settings_hash)
         and replace(new, sizes=old.sizes) == old
         and command.approvals in (None, meta.approvals)
+        and command.gaps in (None, meta.tree.omitted)
         and changed_metadata(meta.metadata, command) == meta.metadata
         and changed_configs(meta, command, replica.machine.policies)
         == (meta.config, meta.overridden)

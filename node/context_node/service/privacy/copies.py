@@ -1,24 +1,35 @@
 """Erases messages together with their copies in the forks of the same owner.
 
 A user who erases a password does not think of the forks that they have made, or of the link that
-they have once shared. A chat without an owner reaches only its public forks, because the others
-may belong to anybody.
+they have once shared. An erasure travels only from a context to its forks, never to its source.
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from context_node.service.privacy.descendants import Descendant, Descendants, Failure
 from context_node.service.privacy.message_erasures import Erasing, MessageErasures
-from context_node.service.reads.lists import Lists
-from context_node.service.reads.reads import Reads
-from context_node.state.api.errors import ContextNotFound
-from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
-from context_node.state.api.views import ContextView
+from context_node.state.api.errors import ApiError, ContextNotFound, MessageNotFound
 from context_node.state.shard.audit import Actor
-from context_node.state.shard.members import OWNER, VISIBILITY, user_id
+from context_node.storage.errors import StorageError
+
+FORKS_MAX = 100
+"""How many of the forks that keep an erased message are reported."""
+
+
+@dataclass(frozen=True, slots=True)
+class ErasedCopies:
+    """The outcome of an erasure."""
+
+    erasing: Erasing
+    """The outcome in the context itself."""
+    other_forks: list[str]
+    """The ids of the forks that are not the owner's, and may still have the last message."""
+    has_all_forks: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,8 +37,7 @@ class Copies:
     """If a method fails, call it again to complete the erasure."""
 
     erasures: MessageErasures
-    reads: Reads
-    lists: Lists
+    descendants: Descendants
 
     async def erase(
         self,
@@ -36,39 +46,49 @@ class Copies:
         prefix: str,
         actor: Actor,
         on_progress: Callable[[], None],
-    ) -> tuple[Erasing, set[str]]:
-        """Erase messages in this order, also in the forks under `prefix` that have the same
-        owner. Returns the outcome in the context itself, and the ids of those forks."""
-        derived, reached = set[int](), set[str]()
-        for seq in seqs:
-            result = await self.erasures.erase_message(context_id, seq, actor)
-            derived.update(result.derived)
-            on_progress()
-        source = await self.reads.get_context(context_id)
-        has_owner = user_id(source.metadata.get(OWNER)) is not None
-        async for fork, last_seq in self._forks(source, prefix, max(seqs), {context_id}):
-            if has_owner or fork.metadata.get(VISIBILITY) == "public":
-                reached.add(fork.id)
-                for seq in (each for each in seqs if each <= last_seq):
-                    with suppress(ContextNotFound):
-                        await self.erasures.erase_message(fork.id, seq, actor)
-                    on_progress()
-        return replace(result, derived=sorted(derived)), reached
+    ) -> ErasedCopies:
+        """Erase messages in this order, also in the owner's forks under `prefix`.
 
-    async def _forks(
-        self, source: ContextView, prefix: str, last_seq: int, seen: set[str]
-    ) -> AsyncIterator[tuple[ContextView, int]]:
-        """Yield the forks of the same owner and their forks, each with the last seq that it has
-        copied."""
-        owner = user_id(source.metadata.get(OWNER))
-        request = ListContexts(prefix, "any", {FORKED_FROM: source.id}, limit=1_000)
-        async for fork in self.lists.all_contexts(request):
-            copied_seq = fork.metadata.get(FORKED_AT_SEQ)
-            is_own = user_id(fork.metadata.get(OWNER)) == owner
-            # An older one comes from an earlier context with the same id.
-            is_own &= fork.created_at >= source.created_at
-            if is_own and type(copied_seq) is int and fork.id not in seen:
-                seen.add(fork.id)
-                yield fork, min(last_seq, copied_seq)
-                async for later in self._forks(fork, prefix, min(last_seq, copied_seq), seen):
-                    yield later
+        Raises `ContextNotFound` or `MessageNotFound` if the context lacks a message. Any other
+        error is raised after all forks have been tried.
+        """
+        erased: defaultdict[str, set[int]] = defaultdict(set)
+
+        async def erase_one(id: str, seq: int) -> Erasing:
+            result = await self.erasures.erase_message(id, seq, actor)
+            erased[id].update(result.derived)
+            on_progress()
+            return result
+
+        async def erase_in_fork(fork: Descendant) -> None:
+            for seq in sorted(_inherited(fork, erased), reverse=True):
+                # A node of 0.6 refuses the gap that a message of another branch has left.
+                with suppress(MessageNotFound):
+                    await erase_one(fork.id, seq)
+
+        results: list[Erasing] = []
+        failure: Failure | None = None
+        erased[context_id].update(seqs)
+        try:
+            for seq in seqs:
+                results.append(await erase_one(context_id, seq))
+        except ContextNotFound, MessageNotFound:
+            raise
+        except (ApiError, StorageError) as error:
+            failure = error
+        reach = await self.descendants.for_each_own(context_id, prefix, erase_in_fork)
+        if failure is not None:
+            raise failure
+        reach.require_complete()
+        derived = sorted({seq for result in results for seq in result.derived})
+        others = {at.id: at for at in reach.forks if not at.is_own and _inherited(at, erased)}
+        # An erasure in one of these goes on to its own forks, or lists them.
+        first = [fork for fork in others.values() if others.keys().isdisjoint(fork.inherited)]
+        # In a fork that has only an earlier copy, this seq is another message.
+        ids = sorted(fork.id for fork in first if seqs[-1] <= fork.last_seq)[:FORKS_MAX]
+        return ErasedCopies(replace(results[-1], derived=derived), ids, len(ids) == len(first))
+
+
+def _inherited(fork: Descendant, erased: Mapping[str, Collection[int]]) -> set[int]:
+    """Return the seqs that a fork has inherited of those that were erased in its ancestors."""
+    return {seq for id, last in fork.inherited.items() for seq in erased.get(id, ()) if seq <= last}

@@ -7,15 +7,22 @@ from dataclasses import dataclass
 import msgspec
 
 from context_node.service.contexts.writes import Writes
+from context_node.service.privacy.descendants import Descendants, Failure
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
-from context_node.state.api.errors import ContextNotFound, ContextTombstoned
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    ContextTombstoned,
+    OutcomeUnknown,
+)
 from context_node.state.api.marks import Marks
 from context_node.state.api.requests import ListContexts, PatchMetadata
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.members import MEMBER
 from context_node.state.shard.sharing import OPT_OUT_KEY
+from context_node.storage.errors import StorageError
 from context_windows.formats.senders import sender_of
 
 
@@ -27,6 +34,7 @@ class MemberErasures:
     reads: Reads
     lists: Lists
     writes: Writes
+    descendants: Descendants
 
     async def chats_of(self, user: str, prefix: str) -> list[str]:
         """Return the chats of which a user is or was a member, and their forks."""
@@ -37,9 +45,42 @@ class MemberErasures:
         return sorted(found)
 
     async def erase(
+        self, user: str, prefix: str, actor: Actor, on_progress: Callable[[], None]
+    ) -> list[str]:
+        """Erase a member from the chats under `prefix`, and from their forks, whoever owns those.
+        Returns the ids of these chats. Raises `OutcomeUnknown` after trying all, if one fails."""
+        chats = await self.chats_of(user, prefix)
+        pending, seen, failures = [*chats], {*chats}, list[Failure]()
+        for context_id in pending:
+            try:
+                await self._erase_exchanges(context_id, user, actor, on_progress)
+                # This also finds a fork that has lost the member's field, or was made meanwhile.
+                reach = await self.descendants.find(context_id, prefix)
+                for fork in reach.forks:
+                    with suppress(ContextNotFound):
+                        if fork.id not in seen and await self.said_by(fork.id, user, set()):
+                            pending.append(fork.id)
+                    seen.add(fork.id)
+                reach.require_complete()
+            except ContextNotFound:
+                pass
+            except (ApiError, StorageError) as error:
+                failures.append(error)
+            on_progress()
+        if failures:
+            raise OutcomeUnknown(
+                "The erasure has not reached all chats that the user has joined; send it again.",
+                retry_after_s=1,
+            ) from failures[0]
+        # The member's field leaves last, so that a retry finds the chats by it.
+        for context_id in pending:
+            with suppress(ContextNotFound):
+                await self._patch(context_id, {MEMBER + user: None})
+        return sorted(pending)
+
+    async def _erase_exchanges(
         self, context_id: str, user: str, actor: Actor, on_progress: Callable[[], None]
     ) -> None:
-        """The member's field leaves last, so that a retry finds the chat by it."""
         with suppress(ContextNotFound):
             # What the others have repeated must not begin to feed their other chats.
             await self._patch(context_id, {MEMBER + user: False, OPT_OUT_KEY: False})
@@ -49,7 +90,6 @@ class MemberErasures:
                 for seq in reversed(seqs):
                     await self.erasures.erase_message(context_id, seq, actor)
                     on_progress()
-            await self._patch(context_id, {MEMBER + user: None})
 
     async def said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
         """Return the user's messages and the answers to them, and add to the ids `questions`."""

@@ -19,20 +19,16 @@ from context_node.admission.scheduler import gather_all, in_thread_if, next_slic
 from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.replica import Replica
-from context_node.service.files.files import Files
 from context_node.service.lookups import find_context, find_copies, require_context
 from context_node.service.preparation import tools_in_force
 from context_node.service.privacy.attempts import goes_on_from
-from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import Erased, QuoteCleanups
 from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.marks import Marks
-from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.results import Rewritten
 from context_node.state.api.searches import Source
-from context_node.state.api.views import ContextView
 from context_node.state.apply.checks import check_seq, model_basis
 from context_node.state.apply.erasures import (
     ErasureScope,
@@ -53,12 +49,10 @@ from context_node.state.shard.context import Context
 from context_node.state.shard.derived import is_lost, named_sources
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
-from context_node.storage.errors import StorageError
 from context_windows.window.items import Item
 
-FORKS_MAX, FORKS_WAIT_S = 100, 2.0
-"""After a message is erased, the response lists the chat's copies (forks), which may still contain
-the message. The search for copies stops at `FORKS_MAX` results or after `FORKS_WAIT_S` seconds."""
+SOURCES_WAIT_S = 2.0
+"""How long an append waits to learn whether the sources of a derived message are erased."""
 
 LONG_VERSIONS = REWRITES_MAX // 2
 """The number of saved past windows at which erasing a message is split into several Raft commands.
@@ -84,8 +78,6 @@ class Erasing(msgspec.Struct, frozen=True, array_like=True):
 class MessageErasures(Operations):
     """The operations that permanently erase individual messages from a chat."""
 
-    files: Files
-    lists: Lists
     quote_cleanups: QuoteCleanups
     loader: WindowLoader
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -150,7 +142,7 @@ class MessageErasures(Operations):
             named = {at for _, sources in derived for at in sources}
             tenant = self.quote_cleanups.tenants.of
             ids = {at.context_id for at in named if tenant(at.context_id) == tenant(context_id)}
-            async with asyncio.timeout(FORKS_WAIT_S):
+            async with asyncio.timeout(SOURCES_WAIT_S):
                 erased = dict(zip(ids, await gather_all(map(self.erased_in, ids)), strict=True))
             for seq, sources in derived:
                 if any({0, at.seq} & {*erased.get(at.context_id, ())} for at in sources):
@@ -192,25 +184,6 @@ class MessageErasures(Operations):
                 break
             first_seq = rows[-1][0] + 1
         return found
-
-    async def find_forks(self, context_id: str, seq: int, prefix: str) -> tuple[list[str], bool]:
-        """Find the copies (forks) of a context that may still contain its erased message `seq`.
-        Only ids that start with `prefix` are considered.
-
-        Returns `(ids, is_complete)`. The list is incomplete if there are too many forks, or if the
-        lookup fails or times out.
-        """
-        request = ListContexts(prefix, "any", {FORKED_FROM: context_id}, limit=FORKS_MAX)
-        try:
-            async with asyncio.timeout(FORKS_WAIT_S):
-                shards = range(self.shards.count)
-                # Forks that are still being copied are not listed, so make them start over without
-                # the message.
-                await gather_all(self.files.cancel_forks(shard, [context_id]) for shard in shards)
-                forks, cursor = await self.lists.list_contexts(request)
-        except ApiError, StorageError, TimeoutError:
-            return [], False
-        return [fork.id for fork in forks if not _was_forked_before(fork, seq)], cursor is None
 
     async def erase_restored(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
@@ -365,10 +338,3 @@ async def _erase_past_windows(replica: Replica, context: Context, command: Erase
         # record.
         last = rows[0][0]
     return 0
-
-
-def _was_forked_before(fork: ContextView, seq: int) -> bool:
-    """Return whether a copy of a chat (`fork`) was split off before message `seq`, and so does not
-    contain that message."""
-    forked_at_seq = fork.metadata.get(FORKED_AT_SEQ)
-    return isinstance(forked_at_seq, int) and forked_at_seq < seq

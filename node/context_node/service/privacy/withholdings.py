@@ -22,28 +22,30 @@ from context_node.admission.scheduler import gather_all
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import Tenants, pause, stored_replica
+from context_node.service.older_data import forks as older_forks
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
 from context_node.service.windows.quote_cleanups import QuoteCleanups
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import (
     ArchiveUnavailable,
     ContextNotFound,
     accepted,
 )
-from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM
 from context_node.state.api.searches import Source
 from context_node.state.shard.commands import WithholdMessages
-from context_node.state.shard.context import Context
+from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.derived import latest_sources, named_sources
 from context_node.state.shard.sharing import RecallScope, continues_withheld_turn, profile_scope
 from context_node.state.window.stored_items import info_decoder
 
-Origins = dict[str, Source | None]
-"""Maps a chat's id to where it was forked (copied) from: the original chat's id and a seq. The
-value is None for a chat that is not a fork."""
+Origins = dict[str, list[Source]]
+"""Maps a chat's id to its ancestors, each with the last seq that the chat has inherited from it.
+The list is empty for a chat that is not a fork."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -58,6 +60,7 @@ class Withholdings(Operations):
     files: Files
     histories: HistoryReader
     tenants: Tenants
+    feature_level: FeatureLevel
 
     async def withhold(self, scope: RecallScope, sources: Iterable[Source]) -> None:
         """Keep recall from finding a fact again after a user has asked to forget it.
@@ -77,7 +80,7 @@ class Withholdings(Operations):
             # Forks made from now on inherit the restriction, and finished ones are listed below.
             # Those in progress must start over.
             await gather_all(self.files.cancel_forks(shard, [*due]) for shard in shards)
-            listed = await gather_all(self.origins_in_shard(shard, scope) for shard in shards)
+            listed = await gather_all(self._origins(shard, scope) for shard in shards)
             done |= due
             due = _copies(done, dict(chain(*map(dict.items, listed))))
 
@@ -143,20 +146,33 @@ class Withholdings(Operations):
             through_seq = last_seq  # Forgetting does not wait for the archive.
         return WithholdMessages(context.id, self.now_ms(), self.rules, through_seq, last_seq)
 
+    async def _origins(self, shard: int, scope: RecallScope) -> Origins:
+        if await self.feature_level.has(ANCESTRY_LEVEL):
+            return await self.ancestors_in_shard(shard, scope)
+        sources = await self.origins_in_shard(shard, scope)
+        return {id: [] if source is None else [source] for id, source in sources.items()}
+
     @read(On.SHARD_REPLICA)
-    async def origins_in_shard(self, shard: int, scope: RecallScope) -> Origins:
-        """Return where each chat of the group `scope` in this shard was forked (copied) from, or
-        None for a chat that is not a fork. A group is usually one user's chats."""
+    async def ancestors_in_shard(self, shard: int, scope: RecallScope) -> Origins:
+        """Return the ancestors of each chat of the group `scope` in this shard. A group is usually
+        one user's chats."""
         chats = chats_in_scope(await stored_replica(self.shards, shard), scope, self.tenants)
-        return {context_id: _origin(meta.metadata) async for context_id, meta in chats}
+        return {context_id: _ancestors(meta) async for context_id, meta in chats}
+
+    @read(On.SHARD_REPLICA)
+    async def origins_in_shard(self, shard: int, scope: RecallScope) -> dict[str, Source | None]:
+        """As `ancestors_in_shard`, with only the source of each fork. Nodes of 0.6 know only this
+        call."""
+        found = await self.ancestors_in_shard(shard, scope)
+        return {id: ancestors[-1] if ancestors else None for id, ancestors in found.items()}
 
 
-def _origin(metadata: bytes) -> Source | None:
-    fields = msgspec.json.decode(metadata)
-    source_id, seq = fields.get(FORKED_FROM), fields.get(FORKED_AT_SEQ)
-    return (
-        Source(source_id, seq) if type(source_id) is str and type(seq) is int and seq > 0 else None
-    )
+def _ancestors(meta: ContextMeta) -> list[Source]:
+    if ancestors := meta.ancestry.ancestors:
+        return [Source(each.id, each.seq) for each in ancestors if each.seq]
+    metadata = msgspec.json.decode(meta.metadata)
+    source_id, seq = older_forks.source_id(metadata), older_forks.copied_seq(metadata) or 0
+    return [Source(source_id, seq)] if source_id and seq > 0 else []
 
 
 def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
@@ -164,11 +180,11 @@ def _copies(withheld: Mapping[str, int], origins: Origins) -> dict[str, int]:
     too.
 
     Both `withheld` and the result have the form `{context id: last seq to hide}`. `origins` maps
-    each copied (forked) chat to its source.
+    each copied (forked) chat to its ancestors.
     """
     related: defaultdict[str, list[Source]] = defaultdict(list)
-    for fork_id, origin in origins.items():
-        if origin is not None:
+    for fork_id, ancestors in origins.items():
+        for origin in ancestors:
             related[fork_id].append(origin)
             related[origin.context_id].append(Source(fork_id, origin.seq))
     seqs, pending = dict(withheld), [*withheld]

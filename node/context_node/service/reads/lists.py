@@ -116,6 +116,19 @@ class Lists(Operations):
                 return
             request = replace(request, cursor=cursor)
 
+    async def all_in_shard(self, shard: int, request: ListContexts) -> list[ContextView]:
+        """Return all matches in one shard. Unlike a list, this works while other shards fail."""
+        index, views = await self.read_index(shard), list[ContextView]()
+        asked = ShardList(request, None)
+        while True:
+            positions = await self.list_positions(shard, index, asked, None)
+            for _, ids in _steps([(position, shard) for position in positions]):
+                await next_slice()
+                views += await self.list_views(shard, index, asked, ids)
+            if len(positions) <= request.limit:
+                return views
+            asked = ShardList(request, positions[-1])
+
     async def read_indexes(self) -> list[int]:
         """Return, for each shard, the Raft log index that a replica must reach for a read to see
         all acknowledged writes."""

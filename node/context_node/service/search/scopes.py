@@ -11,8 +11,9 @@ import msgspec
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import Tenants, pause
+from context_node.service.older_data import forks as older_forks
 from context_node.service.positions import find_positions
-from context_node.state.api.requests import FORKED_FROM, ListContexts
+from context_node.state.api.requests import ListContexts
 from context_node.state.api.searches import SearchContexts
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta, read_meta
@@ -32,7 +33,7 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
 
     scope: RecallScope
     origins: frozenset[str] = frozenset()
-    """The ids of the current chat and, if it is a copy, of its original. A search of the user's
+    """The ids of the current chat and, if it is a copy, of its ancestors. A search of the user's
     other chats skips these chats and all copies of them."""
     own_id: str = ""
     """A search of a user's other chats normally leaves out the current chat. To include the current
@@ -100,5 +101,7 @@ async def chats_in_scope(
 
 
 def _origins(context_id: str, meta: ContextMeta) -> frozenset[str]:
-    source_id = msgspec.json.decode(meta.metadata).get(FORKED_FROM)
-    return frozenset([context_id, source_id] if isinstance(source_id, str) else [context_id])
+    if ancestors := meta.ancestry.ancestors:
+        return frozenset([context_id, *[each.id for each in ancestors]])
+    source_id = older_forks.source_id(msgspec.json.decode(meta.metadata))
+    return frozenset([context_id, source_id or context_id])

@@ -3,7 +3,7 @@ message.
 
 Messages are copied in batches, and the fork becomes visible only when it is complete. If a message
 is erased from the original meanwhile, the copying starts over. A later erasure finds the
-fork by its metadata. So every fork either lacks the erased text, or is listed in the erasure's
+fork by its ancestry. So every fork either lacks the erased text, or is listed in the erasure's
 response (H8 in `docs/promises.md`).
 """
 
@@ -23,6 +23,7 @@ from context_node.control.placement.shard_ids import shard_for
 from context_node.jobs.backup.copies import ContextCopy, chunks, meta_upto, new_window
 from context_node.jobs.backup.row_checks import message_id
 from context_node.service.chosen_branch import find_on_chosen_branch
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.lookups import describe_context, find_context, find_with_memory
 from context_node.service.preparation import tools_in_force
@@ -30,6 +31,7 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY
 from context_node.state.api.errors import (
     ApiError,
     ContextExists,
@@ -59,6 +61,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.erasures import omitted
 from context_node.state.shard.file_state import Upload
+from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
 from context_node.state.shard.members import VISIBILITY, member_fields
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
@@ -98,6 +101,8 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
     """Recall must not quote messages up to this seq in the user's other chats, because they may
     mention a fact that the user wanted forgotten. A fork (a copy of the chat) inherits this
     restriction. 0 means no restriction."""
+    hidden: tuple[Hiding | None, int] | None = None
+    """See `_hidden`. None if a node of 0.6 has made the plan."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -129,6 +134,7 @@ class Forks(Operations):
     files: Files
     loader: WindowLoader
     random_bytes: Callable[[int], bytes]
+    feature_level: FeatureLevel
 
     async def fork_context(
         self,
@@ -255,6 +261,7 @@ class Forks(Operations):
         """Work out the initial settings and window for a copy (fork) of the chat `source_id`. If
         the chat is copied only up to some message, the copy gets the window as it was at that
         message."""
+        has_ancestry = await self.feature_level.has(ANCESTRY_LEVEL)
         await find_with_memory(self.shards, source_id)
         replica, source = await find_on_chosen_branch(self, source_id)
         old = replica.machine.live_meta(source).copy()
@@ -283,12 +290,14 @@ class Forks(Operations):
             extents = [each for each in extents if each is not passages]
             changed_seq = passages.seq if changed_seq is None else min(changed_seq, passages.seq)
         withheld_seq = min(old.sharing.withheld_seq, seq)
-        point = ForkPoint(old.incarnation, len(old.history.erasures), seq, version, withheld_seq)
+        erasures = len(old.history.erasures)
+        point = ForkPoint(old.incarnation, erasures, seq, version, withheld_seq, _hidden(old))
         source = _unchanged(replica, source_id, point)
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
         await replica.flusher.stored()
         check_basis(_unchanged(replica, source_id, point), model_basis(old.config))
         meta = _fork_meta(old, point, prompt_seq)
+        meta.ancestry = old.full_ancestry.of_fork(source_id, seq) if has_ancestry else NO_ANCESTRY
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
         # A copy of a shared chat is private, unless the caller shares it too.
         inherited = msgspec.json.decode(old.metadata)
@@ -381,7 +390,15 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
         raise Stale("A message of the source was just erased.")
     if min(source.meta.sharing.withheld_seq, point.seq) != point.withheld_seq:
         raise Stale("A fact of the source was just forgotten.")
+    if point.hidden not in (None, _hidden(source.meta)):
+        raise Stale("A message of the source was just hidden or withdrawn.")
     return source
+
+
+def _hidden(meta: ContextMeta) -> tuple[Hiding | None, int]:
+    """Return a value that changes with a withdrawal, which hides messages and patches them."""
+    hiding = meta.history.hiding
+    return hiding, 0 if hiding is None else meta.rows.patched_revision
 
 
 def _open_messages(

@@ -7,7 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from context_node.state.api.ancestry import Ancestry
 from context_node.state.api.searches import Recall
 from context_node.state.api.usage import Payer
 from context_windows.preparation.new_messages import NewMessage
@@ -165,6 +167,11 @@ class PutContext(msgspec.Struct, frozen=True):
     needs_approval: Sequence[str] | None = None
     """Replaces the tools that need an approval, together with `may_need_approval`."""
     may_need_approval: Sequence[str] = ()
+    ancestry: Ancestry | UnsetType = UNSET
+    """For a context that an import creates. While this and `gaps` are unset, the request has the
+    hash that 0.6 computes."""
+    gaps: tuple[tuple[int, int], ...] | UnsetType = UNSET
+    """The placeholders of an imported fork, as ascending ranges of tombstones."""
 
 
 class CallSettings(msgspec.Struct, frozen=True):
@@ -234,7 +241,7 @@ class Compact(msgspec.Struct, frozen=True):
 
 FORKED_FROM, FORKED_AT_SEQ = "forked_from", "forked_at_seq"
 """The metadata fields that name a fork's source context and the last message copied from it.
-Clients can change them, so they cannot be trusted."""
+Clients can change them, so only `service/older_data` decides anything by them."""
 
 
 class Fork(msgspec.Struct, frozen=True):
@@ -284,6 +291,9 @@ class ListContexts(msgspec.Struct, frozen=True):
     cursor: str | None = None
     user: str | None = None
     """Its owner, or one of its members."""
+    root_id: str | UnsetType = UNSET
+    """Only the forks whose first ancestor has this id. Unset, it leaves the hash in a cursor as
+    0.6 computes it."""
 
 
 class PutPolicy(msgspec.Struct, frozen=True):

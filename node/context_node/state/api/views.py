@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from context_node.state.api.ancestry import Ancestry
 from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
@@ -117,8 +118,8 @@ class ContextView(msgspec.Struct, frozen=True):
     are no messages. `instructions` and `tools` are returned only when you get, put or create a
     single context.
 
-    An API key without the scope `read` sees no content: `instructions` and `tools` are absent,
-    `metadata` is empty, and `preview` is null.
+    An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
+    are absent, `metadata` is empty, and `preview` is null.
     """
 
     id: str
@@ -176,6 +177,7 @@ class ContextView(msgspec.Struct, frozen=True):
     """The users besides its owner who may read and ask."""
     role: Role | UnsetType = UNSET
     """With the parameter `user`: what that user is to the context."""
+    ancestry: Ancestry | UnsetType = UNSET
 
 
 class StoredContext(NamedTuple):

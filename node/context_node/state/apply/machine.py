@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from context_node.state.api.errors import ApiError, Unavailable, to_result
+from context_node.state.api.errors import ApiError, Unavailable, Unprocessable, to_result
 from context_node.state.api.results import CommandResult, Done, Put
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
@@ -325,11 +325,14 @@ class Machine(ShardState):
         preamble = (self.checked_preamble if is_configured else self.preamble)(config, own)
         is_recounted = command.recounts is not None
         refilled = command.head and head_window(context, command.head, is_recounted=is_recounted)
+        if command.gaps and not meta.tree.may_omit(command.gaps, meta.last_seq):
+            raise Unprocessable("gaps must be branches that nothing continues.", field="gaps")
         # All checks have passed. Nothing below may raise, because the state changes from here on.
         is_changed = is_configured or metadata != meta.metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
         is_changed |= command.approvals not in (None, meta.approvals)
+        is_changed |= command.gaps not in (None, meta.tree.omitted)
         if not (is_changed or command.recounts or refilled):
             return None
         old, before = meta.config, messages_budget(meta)
@@ -338,6 +341,7 @@ class Machine(ShardState):
         meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
         meta.status, meta.tombstoned_at_ms = ACTIVE, None
         meta.approvals = command.approvals or meta.approvals
+        meta.tree = replace(meta.tree, omitted=command.gaps or meta.tree.omitted)
         self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
         self.set_preamble(context, own)
         context.plan = None
@@ -360,6 +364,7 @@ class Machine(ShardState):
         context = self.create(index, command.context_id, config, own)
         context.meta.metadata, context.meta.settings_hash = metadata, command.settings_hash
         context.meta.approvals = command.approvals or context.meta.approvals
+        context.meta.ancestry = command.ancestry or context.meta.ancestry
         self.touch(context)
         result = Put(True, context.meta.version, context.meta.revision)
         self.remember(context, command.key, command.rules, result)

@@ -137,6 +137,14 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         """
         return bool(self.omitted) and seq in Branch(list(self.omitted))
 
+    def may_omit(self, ranges: Iterable[Range], last_seq: int) -> bool:
+        """Return whether these ascending ranges are off the active branch, and no other message
+        follows one of them. `last_seq` is the seq of the chat's newest message."""
+        gaps = Branch(list(ranges))
+        links = [*self.parents, *[(last + 1, self.parent(last + 1)) for _, last in gaps.ranges]]
+        is_followed = any(parent in gaps and seq not in gaps for seq, parent in links)
+        return gaps.head < last_seq and (self.head or 0) not in gaps and not is_followed
+
     def parent(self, seq: int) -> int:
         """Return the seq of the message that `seq` follows in the conversation, or 0 if there is
         none.

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from context_node.state.api.ancestry import Ancestry
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
@@ -397,6 +398,10 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     ends any temporary override of the context's settings."""
     approvals: Approvals | None = None
     learned: tuple[LearnedLimit, ...] | None = None
+    ancestry: Ancestry | None = None
+    """For an imported context, from feature level 7 on. An existing context keeps its own."""
+    gaps: tuple[Range, ...] | None = None
+    """The `Tree.omitted` of an imported fork, from feature level 7 on."""
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -823,7 +828,7 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 _ADDED_FIELDS: Final[Mapping[type, int]] = {
     AppendMessages: 2,
-    PutConfig: 2,
+    PutConfig: 4,
     DeletePolicyCommand: 1,
     EraseMessage: 1,
 }

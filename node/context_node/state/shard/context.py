@@ -14,6 +14,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from context_node.state.api.ancestry import NO_ANCESTRY, Ancestry
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import Attention
 from context_node.state.api.results import CommandResult
@@ -358,6 +359,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     prompts: tuple[KeptPrompt, ...] = ()
     """The newest instructions and tools of its turns, and those that a takeover may need."""
     had_passages: bool = False
+    ancestry: Ancestry = NO_ANCESTRY
+    """Its `uid` is stored only for an imported context; see `full_ancestry`."""
 
     def copy(self) -> ContextMeta:
         """Return a copy that shares no mutable state with the original."""
@@ -366,6 +369,12 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return replace(
             self, opened=opened, **{name: replace(getattr(self, name)) for name in groups}
         )
+
+    @property
+    def full_ancestry(self) -> Ancestry:
+        """The ancestry with the context's uid. Unless an import has set one, that is the time of
+        its creation, which every context of any release has, and which no restore changes."""
+        return replace(self.ancestry, uid=self.ancestry.uid or str(self.created_at_ms))
 
     @property
     def began_at_ms(self) -> int:
@@ -965,7 +974,14 @@ def problems(meta: ContextMeta) -> list[Attention]:
 
 def flags(meta: ContextMeta) -> list[str]:
     """Return what lists can filter a context by, besides its id and its metadata."""
-    return [*problems(meta), *([] if meta.turn is None else [f"turn {meta.turn.view.state}"])]
+    turn = [] if meta.turn is None else [f"turn {meta.turn.view.state}"]
+    # Each append updates all terms of its context, so only the root of a fork gets one.
+    return [*problems(meta), *turn, *[root_flag(root.id) for root in meta.ancestry.ancestors[:1]]]
+
+
+def root_flag(root_id: str) -> str:
+    """Return the flag of all forks that descend from a context with this id."""
+    return f"root {root_id}"
 
 
 def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
@@ -981,6 +997,7 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
         + meta.rows.patched_bytes
         + meta.history.size_bytes
         + meta.rows.file_bytes
+        + sum([len(each.id) + len(each.uid) for each in meta.ancestry.ancestors])
         + sum(map(len, (*settings, *filter(None, own.overridden))))
     )
 

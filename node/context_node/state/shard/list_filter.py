@@ -10,7 +10,7 @@ import msgspec
 
 from context_node.state.api.requests import ListContexts, ListOrder
 from context_node.state.shard import index_terms as terms
-from context_node.state.shard.context import STATUSES, ContextMeta, problems
+from context_node.state.shard.context import STATUSES, ContextMeta, flags, problems, root_flag
 from context_node.state.shard.members import MEMBER, OWNER, role_of
 from context_node.state.shard.sharing import is_profile
 
@@ -54,6 +54,8 @@ class ListFilter:
             return False
         if self._request.turn and not (meta.turn and meta.turn.view.state in self._request.turn):
             return False
+        if self._request.root_id and root_flag(self._request.root_id) not in flags(meta):
+            return False
         wanted, user = self._request.metadata, self._request.user
         present = msgspec.json.decode(meta.metadata) if wanted or user else {}
         if user and role_of(present, user) not in ("owner", "member"):
@@ -84,6 +86,7 @@ class ListFilter:
     def _searches_without_turn(self) -> list[Search]:
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
+        problem += [terms.problem_term(root_flag(request.root_id))] if request.root_id else []
         if not (request.metadata or request.user):
             return [Search((*problem,), is_exact)]
         fields = [*problem]

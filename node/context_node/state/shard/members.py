@@ -26,7 +26,11 @@ def role_of(metadata: Mapping[str, Any], user: str) -> Role | None:
         return "owner"
     if user and metadata.get(MEMBER + user) is True:
         return "member"
-    return "visitor" if metadata.get(VISIBILITY) == "public" else None
+    return "visitor" if is_public(metadata) else None
+
+
+def is_public(metadata: Mapping[str, Any]) -> bool:
+    return bool(metadata.get(VISIBILITY) == "public")
 
 
 def with_owner(metadata: Mapping[str, Any], user: str) -> dict[str, Any]:

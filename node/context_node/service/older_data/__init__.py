@@ -1,0 +1,1 @@
+"""Guesses the relations that data from before feature level 7 has no record of."""

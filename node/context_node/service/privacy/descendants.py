@@ -1,0 +1,230 @@
+"""Finds the forks of a context, and their forks, and carries a change to those of its owner.
+
+    await erase_in(context_id)  # The context itself comes first.
+    reach = await descendants.for_each_own(context_id, prefix, lambda fork: erase_in(fork.id))
+    reach.require_complete()
+
+A fork that is being copied is not listed yet. So before each search, the unfinished copies of the
+contexts that have changed are cancelled, and start over from the changed state. A copy that has not
+reached its shard yet notices the change by itself (`_unchanged` in `transfer/forks.py`).
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from context_node.admission.scheduler import gather_all
+from context_node.service.feature_level import FeatureLevel
+from context_node.service.files.files import Files
+from context_node.service.older_data import forks as older_forks
+from context_node.service.reads.lists import Lists
+from context_node.service.reads.reads import Reads
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY
+from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown, Unavailable
+from context_node.state.api.requests import ListContexts
+from context_node.state.api.views import ContextView
+from context_node.state.shard.fork_sources import ForkSource, fork_source, owner_hash
+from context_node.state.shard.members import is_public
+from context_node.storage.errors import StorageError
+
+SEARCHES_MAX = 8
+"""How often one call searches for forks, while each search finds forks of those that it has just
+changed."""
+
+Failure = ApiError | StorageError
+
+
+@dataclass(frozen=True, slots=True)
+class Descendant:
+    """A fork of a context, or a fork of one of its forks."""
+
+    id: str
+    last_seq: int
+    """The last seq that it has inherited from the context."""
+    is_own: bool
+    """Whether it has the context's owner. Without an owner, only a public fork counts, because the
+    others may belong to anybody."""
+    inherited: Mapping[str, int]
+    """The last seq that it has from the context and from each existing fork between them, by id.
+    Its nearest ancestor is last."""
+    uid: str
+
+
+@dataclass(slots=True)
+class Reach:
+    """The descendants that a search has found, and the places where something has failed."""
+
+    forks: list[Descendant] = field(default_factory=list)
+    """Each comes after its ancestors."""
+    failed: dict[str, Failure] = field(default_factory=dict)
+    """The forks whose action has failed, by id."""
+    failed_shards: dict[int, Failure] = field(default_factory=dict)
+    """The shards that could not be searched, and may have more forks."""
+
+    def require_complete(self) -> None:
+        """Raise `OutcomeUnknown` if anything has failed. It names no fork, because the caller may
+        lack the right to read them."""
+        for error in (*self.failed.values(), *self.failed_shards.values()):
+            raise OutcomeUnknown(
+                "The change has not reached all forks, because some are unavailable. Send the"
+                " request again.",
+                retry_after_s=1,
+            ) from error
+
+
+@dataclass(frozen=True, slots=True)
+class Descendants:
+    """Only forks whose ids begin with `prefix` are found. A shard that fails does not end a search
+    of the others, and is reported in the `Reach`."""
+
+    reads: Reads
+    lists: Lists
+    files: Files
+    feature_level: FeatureLevel
+
+    async def find(self, context_id: str, prefix: str) -> Reach:
+        """Return a context's descendants, and make its unfinished forks start over. Raises
+        `ContextNotFound`."""
+        reach, source = Reach(), await self._source(context_id)
+        reach.forks = await self._search(source, prefix, [source.id], reach)
+        return reach
+
+    async def for_each_own(
+        self, context_id: str, prefix: str, action: Callable[[Descendant], Awaitable[object]]
+    ) -> Reach:
+        """Run `action` on each descendant that `is_own`, one at a time and parents first. Call this
+        after the context itself has changed. Raises `ContextNotFound`.
+
+        An action that fails does not stop the others. One that raises `ContextNotFound` counts as
+        done, because its fork has been purged.
+        """
+        return await self.for_each_own_of(await self._source(context_id), prefix, action)
+
+    async def for_each_own_of(
+        self, source: ForkSource, prefix: str, action: Callable[[Descendant], Awaitable[object]]
+    ) -> Reach:
+        """As `for_each_own`, for a context that may be gone."""
+        reach, changed, known = Reach(), [source.id], set[str]()
+        settled = set[str]()  # A fork that these get from now on has the change from the start.
+        for _ in range(SEARCHES_MAX):
+            found = await self._search(source, prefix, changed, reach)
+            new = [fork for fork in found if fork.id not in known]
+            known.update(fork.id for fork in new)
+            reach.forks += new
+            own = [fork for fork in new if fork.is_own]
+            for fork in own:
+                try:
+                    await action(fork)
+                except ContextNotFound:
+                    pass
+                except (ApiError, StorageError) as error:
+                    reach.failed[fork.id] = error
+            # Only a fork that lacked the change can have passed the old state on meanwhile.
+            if all([*fork.inherited][-1] in settled for fork in own):
+                return reach
+            settled.update(changed)
+            changed = [fork.id for fork in own]
+        reach.failed |= dict.fromkeys(changed, Unavailable("Its forks keep being forked."))
+        return reach
+
+    async def _source(self, context_id: str) -> ForkSource:
+        return _as_source(await self.reads.get_context(context_id))
+
+    async def _search(
+        self, source: ForkSource, prefix: str, changed: Collection[str], reach: Reach
+    ) -> list[Descendant]:
+        await self._in_shards(partial(self.files.cancel_forks, source_ids=[*changed]), reach)
+        # A node of the previous release would ignore the filter by root.
+        has_records = await self.feature_level.has(ANCESTRY_LEVEL)
+        tree = _Tree(source)
+        for parent in tree.walk():
+            if has_records and parent.root_id not in tree.root_ids:
+                family = ListContexts(prefix, "any", root_id=parent.root_id)
+                tree.add_family(parent.root_id, await self._list(family, reach))
+            # This takes a search for each fork, so it leaves out the many that others may have.
+            if parent.owner_hash == source.owner_hash:
+                for view in await self._list(older_forks.candidates(parent.id, prefix), reach):
+                    if (seq := older_forks.inherited_seq(view, parent.created_at)) is not None:
+                        tree.add_child(parent, view, seq)
+        return tree.descendants
+
+    async def _list(self, request: ListContexts, reach: Reach) -> list[ContextView]:
+        found = await self._in_shards(partial(self.lists.all_in_shard, request=request), reach)
+        return sorted((view for views in found for view in views or ()), key=lambda view: view.id)
+
+    async def _in_shards[Result](
+        self, call: Callable[[int], Awaitable[Result]], reach: Reach
+    ) -> list[Result | None]:
+        """Call each shard that has not failed yet."""
+
+        async def attempt(shard: int) -> Result | None:
+            try:
+                return None if shard in reach.failed_shards else await call(shard)
+            except (ApiError, StorageError) as error:
+                reach.failed_shards[shard] = error
+                return None
+
+        return await gather_all(map(attempt, range(self.lists.shards.count)))
+
+
+class _Child(NamedTuple):
+    view: ContextView
+    seq: int
+    """The last seq that it has inherited from its parent."""
+
+
+class _Tree:
+    """The descendants of a context. Each is a child of its nearest ancestor that still exists."""
+
+    def __init__(self, source: ForkSource) -> None:
+        self.descendants: list[Descendant] = []
+        self.root_ids: set[str] = set()
+        self._source = source
+        self._children: defaultdict[tuple[str, str], list[_Child]] = defaultdict(list)
+        self._existing = {(source.id, source.uid)}
+
+    def add_family(self, root_id: str, views: Collection[ContextView]) -> None:
+        """Add the forks whose records have this root."""
+        self.root_ids.add(root_id)
+        self._existing.update((view.id, (view.ancestry or NO_ANCESTRY).uid) for view in views)
+        for view in views:
+            for ancestor in reversed((view.ancestry or NO_ANCESTRY).ancestors):
+                if (key := (ancestor.id, ancestor.uid)) in self._existing:
+                    self._children[key].append(_Child(view, ancestor.seq))
+                    break
+
+    def add_child(self, parent: ForkSource, view: ContextView, seq: int) -> None:
+        self._children[parent.id, parent.uid].append(_Child(view, seq))
+
+    def walk(self) -> Iterator[ForkSource]:
+        """Yield the context and its descendants. The children of each are read when the caller
+        resumes, so it can add them first."""
+        source, seen = self._source, {self._source.id}  # Metadata and imports can form a circle.
+        pending = deque([(source, dict[str, int]())])
+        while pending:
+            parent, above = pending.popleft()
+            self._existing.add((parent.id, parent.uid))
+            yield parent
+            for view, seq in self._children[parent.id, parent.uid]:
+                if view.id not in seen:
+                    seen.add(view.id)
+                    inherited = {id: min(last, seq) for id, last in above.items()}
+                    inherited[parent.id] = seq
+                    fork, is_own = _as_source(view), _is_own(view, source)
+                    last_seq = inherited[source.id]
+                    self.descendants.append(
+                        Descendant(view.id, last_seq, is_own, inherited, fork.uid)
+                    )
+                    pending.append((fork, inherited))
+
+
+def _as_source(view: ContextView) -> ForkSource:
+    return fork_source(view.id, view.ancestry or NO_ANCESTRY, view.metadata, view.created_at)
+
+
+def _is_own(fork: ContextView, source: ForkSource) -> bool:
+    if owner_hash(fork.metadata) != source.owner_hash:
+        return False
+    return bool(source.owner_hash) or is_public(fork.metadata)
