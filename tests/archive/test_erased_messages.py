@@ -87,6 +87,7 @@ async def plant(api: Api) -> list[str]:
         api, "POST", "chat/messages", {"message": secret_message()}, **{"Idempotency-Key": "k"}
     )
     await ask(api, "PATCH", f"chat/messages/{SEQ}/metadata", {"metadata": {"comment": MARKER}})
+    await ask(api, "PATCH", "chat/metadata", {"metadata": {"suggested_title": MARKER}})
     await say(api, "chat", "five", "six", "seven", "eight", "nine", "ten")
     await summarize(api, "chat", 6)
     await summarize(api, "chat", 8)

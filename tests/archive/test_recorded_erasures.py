@@ -22,6 +22,8 @@ def fill(node: RunningNode) -> None:
         assert call(f"{url}/messages?create=true", "POST", {"messages": messages})[0] == 201
         summary = {"covers": [1, 1], "replacement": [{"role": "user", "content": "a secret"}]}
         assert call(f"{url}/compact", "POST", summary)[0] == 200
+        title = {"metadata": {"suggested_title": "A secret"}}
+        assert call(f"{url}/metadata", "PATCH", title)[0] == 200
     call(f"{node.url}/v1/contexts/deleted", "DELETE")
 
 
@@ -31,6 +33,7 @@ def check_erased(node: RunningNode) -> None:
         ("deleted", "tombstoned", None),
         ("edited", "active", None),
     ]
+    assert [one["metadata"] for one in listed] == [{}, {}]
     for path in ("deleted/export", "edited/export", "edited/context"):
         body = download(f"{node.url}/v1/contexts/{path}")
         assert b"Hello" in body and b"secret" not in body, path

@@ -468,6 +468,8 @@ export interface components {
             preview: string | null;
             /** @description The settings saved on the context itself, without the overrides that individual requests can send. The token budget and tokenizer are omitted if they are just the model's defaults. */
             own_settings: Record<string, unknown>;
+            /** @description The message that `preview` comes from. Send it as `suggested_title_seq` with a title that you have generated from the preview. */
+            preview_seq?: number;
             model?: string;
             model_family?: string;
             model_known?: boolean;

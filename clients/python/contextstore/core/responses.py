@@ -135,6 +135,9 @@ class ContextInfo:
     """The users whom the owner has added. The owner is the `user` in `metadata`."""
     role: Role | None = None
     """What the user of `open_chat` is to this chat. None for any other handle."""
+    preview_seq: int | None = None
+    """The message that `preview` comes from. Store it as `suggested_title_seq` together with a
+    `suggested_title` that you have generated from the preview."""
 
 
 @dataclass(frozen=True)

@@ -41,7 +41,8 @@ _SIGNS = [b'"%b"' % each.encode() for each in ("system", "developer", AUDIENCE, 
 def context_for_visitor(view: ContextView) -> ContextView:
     """Return a context's description without its people, instructions and preview."""
     metadata = {name: view.metadata[name] for name in _ABOUT_CHAT if name in view.metadata}
-    hidden: Json = dict.fromkeys(("instructions", "tools", "members", "ancestry"), UNSET)
+    private = "instructions", "tools", "members", "ancestry", "preview_seq"
+    hidden: Json = dict.fromkeys(private, UNSET)
     return msgspec.structs.replace(view, metadata=metadata, own_settings={}, preview=None, **hidden)
 
 

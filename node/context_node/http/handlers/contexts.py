@@ -444,7 +444,7 @@ def shown_context(call: Call, view: ContextView) -> ContextView:
         view = msgspec.structs.replace(view, role=call.role)
     if call.may_read:
         return view
-    view = msgspec.structs.replace(view, members=UNSET, ancestry=UNSET)
+    view = msgspec.structs.replace(view, members=UNSET, ancestry=UNSET, preview_seq=UNSET)
     return msgspec.structs.replace(view, metadata={}, preview=None, instructions=UNSET, tools=UNSET)
 
 

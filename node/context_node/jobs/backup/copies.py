@@ -144,6 +144,7 @@ def meta_upto(meta: ContextMeta, last_seq: int, head: int) -> ContextMeta:
     history.provider_summaries = tuple(seq for seq in history.provider_summaries if seq <= last_seq)
     if history.preview.seq not in meta.tree.branch(head):
         history.preview = Preview()
+    history.title = history.title.up_to(last_seq)
     return new
 
 

@@ -36,6 +36,7 @@ from context_node.state.apply.erasures import (
     returning_ranges,
     uncounted,
 )
+from context_node.state.apply.titles import may_have_older_title
 from context_node.state.shard.audit import NO_ACTOR, Actor
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import REWRITES_MAX, Changes
@@ -239,6 +240,8 @@ class MessageErasures(Operations):
         check_seq(context.meta, seq)
         command = EraseMessage(context_id, self.now_ms(), self.rules, incarnation, seq, actor=actor)
         if seq in erased_seqs(context.meta.history.erasures):
+            if may_have_older_title(context.meta, seq):
+                return cast(Rewritten, accepted(await replica.propose(command)))
             return Rewritten(context.meta.version)
         if context.meta.had_passages:
             command = replace(command, asked_seq=await self._asked_seq(replica, context, seq))

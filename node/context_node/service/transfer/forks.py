@@ -47,6 +47,7 @@ from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
 from context_node.state.api.views import ContextView
 from context_node.state.apply.checks import check_basis, check_seq, model_basis
 from context_node.state.apply.loads import INTERRUPTED, exists
+from context_node.state.apply.titles import inherited_metadata
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import KeyUse, StoredMessage, key_use
@@ -300,7 +301,7 @@ class Forks(Operations):
         meta.ancestry = old.full_ancestry.of_fork(source_id, seq) if has_ancestry else NO_ANCESTRY
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
         # A copy of a shared chat is private, unless the caller shares it too.
-        inherited = msgspec.json.decode(old.metadata)
+        inherited = inherited_metadata(old, seq)
         private = {VISIBILITY: None, **dict.fromkeys(member_fields(inherited), False)}
         given = merged(inherited, private | dict(request.metadata or {}))
         meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)

@@ -150,6 +150,9 @@ class ContextView(msgspec.Struct, frozen=True):
     own_settings: JsonObject
     """The settings saved on the context itself, without the overrides that individual requests can
     send. The token budget and tokenizer are omitted if they are just the model's defaults."""
+    preview_seq: Count | UnsetType = UNSET
+    """The message that `preview` comes from. Send it as `suggested_title_seq` with a title that you
+    have generated from the preview."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import Stale
 from context_node.state.api.results import Appended, CommandResult, Done, Rewritten
+from context_node.state.apply import titles
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_seq
 from context_node.state.apply.files import drop_files
@@ -31,6 +32,7 @@ from context_node.state.shard.hiding import may_reveal
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.state.shard.shard_state import (
     CommandOutcome,
+    Event,
     ShardState,
     compaction_event,
 )
@@ -407,9 +409,9 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
     context = state.existing(command, command.incarnation)
     meta, rows = context.meta, found.rows
     check_seq(meta, command.seq)
-    if command.seq in erased_seqs(meta.history.erasures):
-        return Rewritten(meta.version), None
     assert rows is not None
+    if command.seq in erased_seqs(meta.history.erasures):
+        return Rewritten(meta.version), _erase_again(state, context, command, rows)
     scope = ErasureScope.of(context, command.seq, command.asked_seq or 0)
     # A context with many past windows takes several commands. Only the last erases the message
     # itself.
@@ -418,6 +420,7 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
         return Done(), None
     if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
         raise Stale("The context has more past windows than one command reads.")
+    _erase_title(context, command, rows)
     _note_erasure(meta, scope)
     _erase_messages(state, context, scope, rows)
     drop_files(state, context, scope.seq)
@@ -429,6 +432,25 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
     state.erased_messages += 1
     event = replace(compaction_event(context), kind="message_erased", first_seq=scope.seq)
     return Rewritten(meta.version), event
+
+
+def _erase_again(
+    state: ShardState, context: Context, command: EraseMessage, rows: StoredRows
+) -> Event | None:
+    """Remove the title that an erasure by a release before 0.7 has left."""
+    old = context.meta.metadata
+    if titles.may_have_older_title(context.meta, command.seq):
+        _erase_title(context, command, rows)
+    if context.meta.metadata == old:
+        return None
+    state.touch(context)
+    return Event("configured", context.id)
+
+
+def _erase_title(context: Context, command: EraseMessage, rows: StoredRows) -> None:
+    stored = rows.messages(context.ordinal, [(command.seq, command.seq)])  # none if it is trimmed
+    is_question = all(info_decoder.decode(info).role == "user" for _, _, info in stored)
+    titles.note_erasure(context.meta, command.seq, command.rules, is_question=is_question)
 
 
 def _note_erasure(meta: ContextMeta, scope: ErasureScope) -> None:

@@ -22,6 +22,7 @@ from context_node.state.apply.erasures import RETURNING_BYTES_MAX, ROWS_PER_READ
 from context_node.state.apply.files import end_upload
 from context_node.state.apply.patched_metadata import put_rows
 from context_node.state.apply.recounts import upper_bound
+from context_node.state.apply.titles import note_fork
 from context_node.state.shard.changes import Found, LoadedBatch, StoredRows
 from context_node.state.shard.commands import (
     EraseMessage,
@@ -212,6 +213,7 @@ def _finish_fork(state: ShardState, context: Context, command: FinishLoad) -> No
     meta.created_at_ms = meta.updated_at_ms = meta.last_message_at_ms = state.clock_ms
     meta.history.began_at_ms, meta.history.tokens = 0, context.window.tokens
     meta.history.copied_seq = meta.last_seq
+    note_fork(meta)
     for item in context.window.items:  # The source's preview may be of another branch.
         if type(item) is MessageItem and item.role == "user" and not meta.history.preview.seq:
             note_question(meta, item.seq, item.original)

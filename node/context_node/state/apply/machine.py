@@ -47,6 +47,7 @@ from context_node.state.apply.switches import (
     head_window,
     switch_branch,
 )
+from context_node.state.apply.titles import set_metadata
 from context_node.state.apply.turns import append_to_turn, stop_turn_if_gone
 from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
@@ -338,7 +339,8 @@ class Machine(ShardState):
         old, before = meta.config, messages_budget(meta)
         is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
         reconfigure(meta, config, preamble, is_recounted)
-        meta.overridden, meta.settings_hash, meta.metadata = overridden, settings_hash, metadata
+        meta.overridden, meta.settings_hash = overridden, settings_hash
+        set_metadata(meta, metadata, command.rules)
         meta.status, meta.tombstoned_at_ms = ACTIVE, None
         meta.approvals = command.approvals or meta.approvals
         meta.tree = replace(meta.tree, omitted=command.gaps or meta.tree.omitted)
@@ -362,7 +364,8 @@ class Machine(ShardState):
         self.checked_preamble(config, own)
         metadata = changed_metadata(b"{}", command)
         context = self.create(index, command.context_id, config, own)
-        context.meta.metadata, context.meta.settings_hash = metadata, command.settings_hash
+        set_metadata(context.meta, metadata, command.rules)
+        context.meta.settings_hash = command.settings_hash
         context.meta.approvals = command.approvals or context.meta.approvals
         context.meta.ancestry = command.ancestry or context.meta.ancestry
         self.touch(context)
@@ -394,9 +397,9 @@ class Machine(ShardState):
     def _patch(self, context: Context, command: PatchMetadataCommand) -> CommandOutcome:
         meta = context.meta
         metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
-        event = None
-        if metadata != meta.metadata:
-            meta.metadata = metadata
+        event, old = None, meta.metadata
+        set_metadata(meta, metadata, command.rules)
+        if meta.metadata != old:
             event = self.settle(context, command.rules, is_changed=False, must_compact=False)
             event = event or Event("configured", context.id)
         return Put(False, meta.version, meta.revision), event

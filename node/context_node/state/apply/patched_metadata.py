@@ -18,12 +18,14 @@ from context_node.state.api.patched_metadata import (
 )
 from context_node.state.api.results import Done
 from context_node.state.apply.checks import check_active, check_seq
+from context_node.state.apply.titles import note_withdrawal
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import PatchMessageMetadata
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.policies import checked_metadata
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
+from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import encode_json
 
 
@@ -44,7 +46,7 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
         msgspec.json.decode(command.appended),
     )
     members = with_patch(appended, old, msgspec.json.decode(command.patch))
-    metadata = encode_json(overlaid(appended, members))
+    metadata = encode_json(fields := overlaid(appended, members))
     growth = row_bytes(members) - (0 if row is None else row_bytes(old))
     event = None
     if members != old:
@@ -53,6 +55,8 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
         meta.revision += 1
         meta.rows.patched_bytes += growth
         _store(state, context, seq, members)
+        if type(fields.get(WITHDRAWN)) is str:
+            note_withdrawal(meta, seq, command.rules)
         event = Event("metadata", context.id, seq, metadata=metadata)
     state.remember(context, command.key, command.rules, Done())
     return Done(), event

@@ -165,6 +165,18 @@ class Preview(msgspec.Struct, frozen=True, array_like=True):
         return ((self.seq, self.seq),)
 
 
+class TitleSources(msgspec.Struct, frozen=True, array_like=True):
+    """The questions that a generated title may repeat. `state/apply/titles.py` has the rules."""
+
+    made_from: tuple[int, ...] = ()
+    """The seqs of which one is the source of the stored title. Empty if they are unknown."""
+    lost: tuple[int, ...] = ()
+    """The erased or rejected questions from which a title may still be on its way."""
+
+    def up_to(self, last_seq: int) -> TitleSources:
+        return replace(self, lost=tuple(seq for seq in self.lost if seq <= last_seq))
+
+
 class HistoryMeta(msgspec.Struct, array_like=True):
     """Facts about a context's message history as a whole, such as its total size and token usage.
     They go along with the messages when the context is copied."""
@@ -210,6 +222,7 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     # The metadata has this number too, but clients may replace the metadata.
     copied_seq: int = 0
     """If this context was forked from another, the seq of the last message that was copied."""
+    title: TitleSources = TitleSources()
 
 
 EARLIER_EXTRAS_MAX = 3
