@@ -1403,7 +1403,8 @@ class Context:
                 that `covers` names are hidden, as by `hide`.
             covers: The first and the last seq of the messages to replace.
             through_seq: Replace all messages up to this seq.
-            if_version: The version that the window must have.
+            if_version: The version of the window that you have summarized. Without it, a summary
+                that may repeat an erased message is discarded, and a warning is logged.
             replace_system: Replace stored system messages too. For a new system prompt, use
                 `update(instructions=…)`.
             key: An idempotency key. Calls with the same key take effect once.

@@ -2,6 +2,7 @@
 
 import type {
   AppendResponse,
+  CompactedResponse,
   ContextResponse,
   ErasedResponse,
   Message,
@@ -671,11 +672,12 @@ export class Context {
    *     await chat.compact({ role: "user", content: summary }, { covers: [1, 40] });
    *
    * @param replacement - Messages as in `append`, such as a summary. With `[]`, the messages that
-   *   `covers` names are hidden, as by `hide`.
+   *   `covers` names are hidden, as by `hide`. Without `ifVersion`, a summary that may repeat an
+   *   erased message is not stored, and the response has `discarded`.
    * @throws `Conflict` if the window does not have `ifVersion`.
    * @throws `NotFound` if the context does not exist.
    */
-  async compact(replacement: object, options: CompactOptions = {}): Promise<VersionResponse> {
+  async compact(replacement: object, options: CompactOptions = {}): Promise<CompactedResponse> {
     return read(
       await this.write("POST", "/compact", buildRewrite(replacement, options), options.key),
     );

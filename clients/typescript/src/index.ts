@@ -12,6 +12,7 @@
 export type {
   AppendResponse,
   AuditEventResponse,
+  CompactedResponse,
   ContextResponse,
   ContextsResponse,
   KeyResponse,

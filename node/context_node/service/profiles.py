@@ -23,21 +23,29 @@ from context_node.service.search.other_contexts import OtherContexts
 from context_node.service.search.profile_entries import read_entries
 from context_node.service.search.scopes import peers_of
 from context_node.state.api.errors import (
+    ArchiveUnavailable,
     MessageNotFound,
     Unprocessable,
 )
+from context_node.state.api.marks import Marks
 from context_node.state.api.requests import Append, PolicyChoice, PutContext
 from context_node.state.api.searches import PROFILE_CHARS_MAX, ProfileEntry, Source
+from context_node.state.apply.late_summaries import may_have_read_erased
 from context_node.state.search.secrets import secrets_in
 from context_node.state.shard.audit import Actor
-from context_node.state.shard.context import ACTIVE
+from context_node.state.shard.commands import StoredMessage
+from context_node.state.shard.context import ACTIVE, ContextMeta
 from context_node.state.shard.derived import MADE_FROM, latest_sources
 from context_node.state.shard.sharing import RecallScope
+from context_node.state.window.stored_items import info_decoder
 from context_windows.preparation.new_messages import NewMessage
 
 SOURCES_MAX = 5_000
 """Each fact remembered about a user lists its sources, the chats that it came from. This limits the
 total number of sources per user, to keep the facts quick to load."""
+
+RECENT_MESSAGES_MAX = 64
+"""How many of a chat's newest messages are searched for an answer that an erasure has overtaken."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -72,14 +80,25 @@ class Profiles(Operations):
 
     @read(On.SHARD_REPLICA)
     async def has_new_erasure(self, context_id: str) -> bool:
-        """Return whether a message of this chat has been erased since the user's latest question.
-        Raises `ContextNotFound`.
+        """Return whether a message of this chat has been erased since the model that is answering
+        may have read it. Raises `ContextNotFound`.
 
         While answering, a model can save facts about the user. This check keeps it from saving
         something that has just been erased.
         """
-        history = (await find_context(self.shards, context_id))[1].meta.history
-        return any(history.erased_version > version for _, version in history.questions[-1:])
+        replica, context = await find_context(self.shards, context_id)
+        meta = context.meta
+        recent = meta.history.questions[-2:]
+        earlier = [seq for seq, version in recent if version < meta.history.erased_version]
+        if not earlier or len(earlier) == len(recent):
+            return bool(earlier)
+        # The user has asked again since, but the call may still belong to the answer before.
+        ranges = [(max(earlier[0], meta.last_seq - RECENT_MESSAGES_MAX) + 1, meta.last_seq)]
+        try:
+            rows = await self.histories.stored_messages(replica, context, ranges)
+        except ArchiveUnavailable:
+            return True
+        return _may_call_late(meta, rows)
 
     @read(On.SHARD_REPLICA)
     async def entries(self, profile_id: str) -> list[ProfileEntry]:
@@ -205,6 +224,21 @@ class Profiles(Operations):
         if added is None:
             raise _source_erased()
         return added
+
+
+def _may_call_late(meta: ContextMeta, rows: Sequence[StoredMessage]) -> bool:
+    """Whether these newest messages show a model that has read an erased message, and may still
+    call `remember`. Either its call lacks a result, or its turn was stopped, as an erasure does."""
+    answered = set[str]()
+    for row in reversed(rows):
+        message, parts = msgspec.json.decode(row.body), info_decoder.decode(row.info).parts
+        answered.update(part.call_id for part in parts if part.ended)
+        calls = {part.call_id for part in parts if part.name == "remember"}
+        if calls - answered:
+            return may_have_read_erased(meta, row.seq, message.get("window_version"))
+        if Marks.of(message["metadata"]).ending == "stopped":
+            return True
+    return False
 
 
 def _check_change(entries: Sequence[ProfileEntry], text: str, replaces: Sequence[int]) -> None:

@@ -104,16 +104,17 @@ class Staff:
     async def summarize(self) -> None:
         """Replace the window with a summary, or take the summary out again."""
         chat, windows = self._chat, self._chat.references.windows
-        words = words_in_window(await chat.check_window())
+        words = words_in_window(read := await chat.check_window())
         chat.reference.round.rewrites = True
         if of_kind(words, "m"):
             windows.was_rebuilt = True
             await chat.request("rebuild", None, "POST", "/compact", {"rebuild": True})
             return
         summary = chat.word("m")
-        body = {"replacement": [{"role": "user", "content": summary}]}
-        # An open message cannot be replaced.
-        told = await chat.request("summarize", None, "POST", "/compact", body, "unprocessable")
+        body = {"replacement": [{"role": "user", "content": summary}], "if_version": read["version"]}
+        # An open message cannot be replaced, and the node may have given a turn up meanwhile.
+        errors = "unprocessable", "version_conflict"
+        told = await chat.request("summarize", None, "POST", "/compact", body, *errors)
         if "error" not in told:
             kept = words_in_window(await chat.call("GET", "/context"))
             require(summary in kept, "NAMED", f"the window lacks the summary {summary}")

@@ -61,6 +61,10 @@ NO_CONTEXT_TO_UPDATE = (
     " store.open_chat(id, user, access='create'), or pass metadata to store.context(…), which"
     " stores it with the first message."
 )
+SUMMARY_DISCARDED = (
+    "A summary was discarded, because it may repeat an erased message. Pass the version of the"
+    " window that you have summarized as if_version."
+)
 
 
 class WindowRead(NamedTuple):
@@ -483,7 +487,10 @@ class ContextCalls:
         }
         body = {"replacement": extract_messages(given) if given else [], **_given(options)}
         response = yield from self.send("POST", "/compact", body=body, key=key or new_key())
-        return int(response.json()["version"])
+        result = response.json()
+        if result.get("discarded"):
+            logger.warning(SUMMARY_DISCARDED)
+        return int(result["version"])
 
     def switch_branch(self, **options: MessageName | None) -> Steps[ContextInfo]:
         """Switch to another branch of the chat, such as the version before an edit. `options` are

@@ -227,6 +227,18 @@ class VersionResponse(msgspec.Struct, frozen=True):
     repaired: Literal[True] | UnsetType = UNSET
 
 
+class CompactedResponse(VersionResponse, frozen=True):
+    """The window's version after a compaction.
+
+    - `repaired`: present if invalid Unicode in the request was replaced with U+FFFD.
+    - `discarded`: present if the window is unchanged, because the replacement may have been written
+      before a message in its range was erased. Read the window again, and send its version as
+      `if_version` with the new summary.
+    """
+
+    discarded: Literal[True] | UnsetType = UNSET
+
+
 class ContextsResponse(msgspec.Struct, frozen=True):
     """A page of contexts. `next_cursor` is null on the last page."""
 

@@ -36,6 +36,8 @@ class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):
     afterwards."""
 
     version: int
+    is_discarded: bool = False
+    """Whether a client's summary was not stored, because it may repeat an erased message."""
 
 
 class Put(msgspec.Struct, frozen=True, array_like=True, tag=3):

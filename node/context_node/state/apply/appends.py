@@ -27,6 +27,7 @@ from context_node.state.apply.checks import (
 )
 from context_node.state.apply.files import add_files, check_files, drop_files
 from context_node.state.apply.late_answers import aside_position, later_question, open_question
+from context_node.state.apply.late_summaries import has_late_summary
 from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.quote_cleanups import check_may_quote
@@ -34,7 +35,7 @@ from context_node.state.apply.recalls import compact_with_recall, question_posit
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
-from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig
+from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig, StoredMessage
 from context_node.state.shard.context import (
     HISTORY_TOKENS_MAX,
     Context,
@@ -44,6 +45,7 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.derived import DerivedMessages, may_be_derived
+from context_node.state.shard.erasures import without_summaries
 from context_node.state.shard.guessed_budgets import raise_guess
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.ledger import Charge, difference
@@ -791,6 +793,9 @@ def _record_message(
         precedes,
         sent,
     )
+    if history.erasures and has_late_summary(meta, seq, message, opened_version, revision_of_rules):
+        blanked = without_summaries(StoredMessage(seq, body, encode_info(info)))
+        body, info = blanked.body, info_decoder.decode(blanked.info)
     withheld_seq = meta.sharing.withheld_seq
     if withheld_seq and continues_withheld_turn(withheld_seq, meta.tree, seq, info):
         meta.sharing = msgspec.structs.replace(meta.sharing, withheld_seq=seq)

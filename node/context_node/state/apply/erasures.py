@@ -25,7 +25,7 @@ from context_node.state.apply.recounts import by_item, recounted_item, upper_bou
 from context_node.state.apply.rewrites import restored_item
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import REWRITES_MAX, Found, StoredRows
-from context_node.state.shard.commands import EraseMessage, Recount, StoredMessage
+from context_node.state.shard.commands import EraseMessage, Recount, Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta, Preview, rowid
 from context_node.state.shard.erasures import Erasure, all_redacted, erased_seqs, redacted
 from context_node.state.shard.hiding import may_reveal
@@ -421,7 +421,7 @@ def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutc
     if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
         raise Stale("The context has more past windows than one command reads.")
     _erase_title(context, command, rows)
-    _note_erasure(meta, scope)
+    _note_erasure(meta, scope, command.rules)
     _erase_messages(state, context, scope, rows)
     drop_files(state, context, scope.seq)
     _erase_past(state, context, command, scope, rows)
@@ -453,18 +453,18 @@ def _erase_title(context: Context, command: EraseMessage, rows: StoredRows) -> N
     titles.note_erasure(context.meta, command.seq, command.rules, is_question=is_question)
 
 
-def _note_erasure(meta: ContextMeta, scope: ErasureScope) -> None:
+def _note_erasure(meta: ContextMeta, scope: ErasureScope, rules: Rules) -> None:
     meta.opened = [each for each in meta.opened if each.seq != scope.seq]
     meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != scope.seq))
     if scope.reaches(meta.history.preview):
         meta.history.preview = Preview()
-    revision = meta.revision + 1
+    revision, last_seq = meta.revision + 1, meta.last_seq if rules.compaction_revision > 6 else 0
     # A message that is still streaming needs no entry: the archive's message table does not have it
     # yet, and the client decides what its next save contains.
     sealed = [seq for seq in scope.seqs[1:] if not meta.open_message(seq)]
     meta.history.erasures += (
-        Erasure(scope.seq, revision),
-        *[Erasure(seq, revision, is_whole=False) for seq in sealed],
+        Erasure(scope.seq, revision, last_seq=last_seq),
+        *[Erasure(seq, revision, is_whole=False, last_seq=last_seq) for seq in sealed],
     )
     meta.history.provider_summaries = tuple(
         seq for seq in meta.history.provider_summaries if seq not in scope.seqs

@@ -18,6 +18,7 @@ from context_node.state.api.errors import Unprocessable
 from context_node.state.api.results import Begun, CommandResult, Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_active, check_version, conflict
+from context_node.state.apply.late_summaries import is_late_summary
 from context_node.state.apply.recounts import recounted_item
 from context_node.state.shard.branches import seqs_in
 from context_node.state.shard.commands import (
@@ -83,6 +84,8 @@ def replace_messages(state: ShardState, context: Context, command: RewriteWindow
     else:
         through = context.meta.head_seq if command.through_seq is None else command.through_seq
         items, covers = _replaced_whole(context, command, through, version), (1, through)
+    if is_late_summary(context.meta, command):
+        return Rewritten(context.meta.version, is_discarded=True), None
     is_summary = command.covers is not None and bool(command.replacement)
     if not is_summary:  # The client wants these messages gone.
         items = without_entries(items, covers)

@@ -45,6 +45,14 @@ class Erasure(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """True if the whole message was erased. False if it lost only a summary block, which some model
     providers add to their answers. Such a block is removed when a message that it summarizes is
     erased."""
+    last_seq: int = 0
+    """The context's newest message at that time. Whoever has seen a later message has read the
+    context after the erasure. 0 if a release before 0.7 has erased the message."""
+
+    def may_follow_read(self, seen_seq: int) -> bool:
+        """Whether a reader who has seen message `seen_seq` may have read the erased text. A fork
+        has inherited its erasures with the revision 0, and never had that text."""
+        return self.revision > 0 and 0 < self.last_seq >= seen_seq
 
 
 def erased_seqs(erasures: Iterable[Erasure]) -> list[int]:
@@ -59,7 +67,7 @@ def redacted(message: StoredMessage, erasures: Iterable[Erasure]) -> StoredMessa
     kinds = [each.is_whole for each in erasures if each.seq == message.seq]
     if not kinds:
         return message
-    new = _tombstone(message) if any(kinds) else _without_summaries(message)
+    new = _tombstone(message) if any(kinds) else without_summaries(message)
     return message if new == message else new
 
 
@@ -86,7 +94,7 @@ def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMes
     return StoredMessage(message.seq, encode_json(body), encode_info(info))
 
 
-def _without_summaries(message: StoredMessage) -> StoredMessage:
+def without_summaries(message: StoredMessage) -> StoredMessage:
     """Return the message with any summaries of the chat blanked out. Some model providers embed
     such summaries in their answers, and they may repeat text that has since been erased."""
     body, info = _decode(message.body), info_decoder.decode(message.info)
