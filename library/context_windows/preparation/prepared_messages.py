@@ -59,6 +59,9 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The client's timestamp for the message in Unix milliseconds; 0 if not given. It is ignored
     when retries are detected, because a retry may carry a later time."""
     hidden: bool = False
+    sources: tuple[tuple[str, int], ...] | None = None
+    """The stored messages that this one was made from, as a history tool's result is. Each is
+    `(context id, seq)`, with an empty id for its own context. None if they were not looked for."""
 
     def stays_open(self) -> bool:
         """Whether an append with the same id may replace this message while it is the newest: it is

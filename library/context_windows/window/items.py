@@ -310,6 +310,8 @@ class Info(msgspec.Struct, frozen=True, gc=False, array_like=True):
     answer, or 0 if none did. A window puts the answer before that user message."""
     sent: bytes = b""
     """For a step of an answer, the store's record of the request that it has made for the model."""
+    sources: tuple[tuple[str, int], ...] | None = None
+    """See `PreparedMessage.sources`."""
 
     @property
     def first_version(self) -> int:

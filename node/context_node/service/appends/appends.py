@@ -37,6 +37,7 @@ from context_node.service.preparation import (
 )
 from context_node.service.routing import On, Operations, write
 from context_node.service.search.recalls import Recaller, recall_in_force
+from context_node.service.sources import with_sources
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
@@ -66,7 +67,6 @@ from context_node.state.shard.commands import (
     key_use,
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
-from context_node.state.shard.derived import may_be_derived
 from context_node.state.shard.guessed_budgets import higher_guess
 from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
@@ -377,7 +377,7 @@ class Appends(Operations):
         appended = await self._propose(replica, command, retry)
         # Messages with their own timestamps come from an import, which may not have reached their
         # source context yet.
-        if any(may_be_derived(each.fields) and not each.at_ms for each in command.messages):
+        if any(each.sources and not each.at_ms for each in command.messages):
             await self.check_derived(context_id, appended.first_seq)
         if appended.recall is not None:
             self.recaller.counts.add(appended.recall)
@@ -458,9 +458,10 @@ class Appends(Operations):
         context = replica.machine.contexts.get(context_id)
         tools = tools_in_force(replica, config, context.preamble.tools if context else b"")
         has_key = request.key is not None
-        return await self.preparer.make(
+        prepared = await self.preparer.make(
             request.messages, config.tokenizer, has_key, config.model, strategy, tools
         )
+        return await with_sources(prepared, context_id)
 
     async def _find_config(
         self, replica: Replica, context_id: str, create: Defaults | None

@@ -15,14 +15,16 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import replace
 
-from context_node.admission.scheduler import gather_all, in_thread_if, next_slice
+from context_node.admission.scheduler import gather_all, next_slice
 from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
+from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import find_context, find_copies, require_context
 from context_node.service.preparation import tools_in_force
 from context_node.service.privacy.attempts import goes_on_from
 from context_node.service.routing import On, Operations, read, write
+from context_node.service.sources import sources_of
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import Erased, QuoteCleanups
 from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
@@ -47,7 +49,7 @@ from context_node.state.shard.commands import (
     StoredMessage,
 )
 from context_node.state.shard.context import Context
-from context_node.state.shard.derived import is_lost, named_sources
+from context_node.state.shard.derived import is_lost
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
 from context_windows.window.items import Item
@@ -58,10 +60,6 @@ SOURCES_WAIT_S = 2.0
 LONG_VERSIONS = REWRITES_MAX // 2
 """The number of saved past windows at which erasing a message is split into several Raft commands.
 The message has to be removed from each of those windows."""
-
-READ_BYTES = 1 << 20
-"""How many bytes of a chat's history to read at a time when looking for messages that were derived
-from an erased message."""
 
 
 class Erasing(msgspec.Struct, frozen=True, array_like=True):
@@ -169,21 +167,22 @@ class MessageErasures(Operations):
         """Find the messages that name other messages as their source, such as a search tool's
         result or a remembered fact.
 
-        Scans the context from `first_seq` on. Each match is returned as `(its seq, its source
+        Reads their records from `first_seq` on. Each match is returned as `(its seq, its source
         messages)`.
         """
         replica, found = self.shards.replica_for(context_id), list[tuple[int, set[Source]]]()
         while (context := replica.context(context_id)) and (known := context.meta.history.derived):
             ranges = Branch([*known.ranges]).between(first_seq, context.meta.last_seq)
-            rows = await self.loader.histories.read(replica, context, ranges, bytes_max=READ_BYTES)
-            for seq, body in rows:
-                name = partial(named_sources, body, context_id)
-                if sources := await in_thread_if(len(body) > READ_BYTES // 16, name):
-                    found.append((seq, sources))
-                await next_slice()
-            if not rows:
+            if not ranges:
                 break
-            first_seq = rows[-1][0] + 1
+            first, last = ranges[0][0], min(ranges[0][1], ranges[0][0] + ROWS_PER_QUERY - 1)
+            with suppress(ContextNotFound):
+                histories = self.loader.histories
+                for row in await histories.stored_messages(replica, context, [(first, last)]):
+                    if sources := await sources_of(context, row):
+                        found.append((row.seq, sources))
+            await next_slice()
+            first_seq = last + 1
         return found
 
     async def erase_restored(

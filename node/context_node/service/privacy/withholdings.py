@@ -29,6 +29,7 @@ from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.older_data import forks as older_forks
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
+from context_node.service.sources import sources_of
 from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import (
@@ -39,7 +40,7 @@ from context_node.state.api.errors import (
 from context_node.state.api.searches import Source
 from context_node.state.shard.commands import WithholdMessages
 from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.shard.derived import latest_sources, named_sources
+from context_node.state.shard.derived import latest_sources
 from context_node.state.shard.sharing import RecallScope, continues_withheld_turn, profile_scope
 from context_node.state.window.stored_items import info_decoder
 
@@ -107,8 +108,9 @@ class Withholdings(Operations):
         """
         context = replica.context(context_id)
         if context and (scope := profile_scope(context_id, context.meta.metadata)):
-            for _, body in await self.histories.read(replica, context, [(seq, seq)], bytes_max=1):
-                await self.withhold(scope, named_sources(body, context_id))
+            ranges = [(seq, min(seq, context.meta.last_seq))]
+            for row in await self.histories.stored_messages(replica, context, ranges):
+                await self.withhold(scope, await sources_of(context, row))
 
     @write(On.SHARD_LEADER)
     async def withhold_in_shard(self, shard: int, seqs: dict[str, int]) -> None:

@@ -595,12 +595,18 @@ def _add_messages(
             late.extend(window.join(item))
         if not item.is_plain:
             _note_provider_summary(context, item)
-        if may_be_derived(item.body):
+        sources = _sources(message, command.rules.compaction_revision)
+        if sources or (sources is None and may_be_derived(item.body)):
             derived = meta.history.derived or DerivedMessages()
-            meta.history.derived = derived.with_message(item.seq, item.body)
+            meta.history.derived = derived.with_message(item.seq, item.body, sources)
         # Only the command's first message can be a revision.
         replaced = None
     return items
+
+
+def _sources(message: PreparedMessage, revision: int) -> tuple[tuple[str, int], ...] | None:
+    """Return the record of a message's sources. A replica of 0.6 would not store it."""
+    return message.sources if revision > 6 else None
 
 
 def _follows_greeting(context: Context, message: PreparedMessage, revision: int) -> bool:
@@ -792,6 +798,7 @@ def _record_message(
         opened_version,
         precedes,
         sent,
+        _sources(message, revision_of_rules),
     )
     if history.erasures and has_late_summary(meta, seq, message, opened_version, revision_of_rules):
         blanked = without_summaries(StoredMessage(seq, body, encode_info(info)))

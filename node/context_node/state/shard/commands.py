@@ -10,10 +10,10 @@ list it in `SINCE`. If you change what one does, make the change depend on
 node can be downgraded until then. CONTRIBUTING.md has the steps.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -806,8 +806,28 @@ Command = (
 )
 
 _encode = msgspec.msgpack.Encoder().encode
-_GROWN_FIELDS: Final = {
+
+
+def _encode_messages(messages: Sequence[PreparedMessage]) -> bytes:
+    return _encode([*map(_without_unused_sources, messages)])
+
+
+def _encode_turn(turn: TurnChange) -> bytes:
+    if turn.draft is None:
+        return _encode(turn)
+    return _encode(msgspec.structs.replace(turn, draft=_without_unused_sources(turn.draft)))
+
+
+def _without_unused_sources(message: PreparedMessage) -> Any:
+    """Do what `record_encoder` would, but without its walk over all parts of each append."""
+    return msgspec.structs.astuple(message)[:-1] if message.sources is None else message
+
+
+_GROWN_FIELDS: Final[Mapping[type, Mapping[str, Callable[[Any], bytes]]]] = {
+    RewriteWindow: {"replacement": _encode_messages},
     AppendMessages: {
+        "messages": _encode_messages,
+        "turn": _encode_turn,
         "create": record_encoder(Defaults),
         "parent": record_encoder(NewHead),
         "recall": record_encoder(Candidates),
@@ -841,7 +861,11 @@ def encode_command(command: Command) -> bytes:
     """Encode a command for the Raft log. Newer fields are omitted if they have their default
     values."""
     grown = _GROWN_FIELDS.get(type(command), {}).items()
-    encoded = {name: msgspec.Raw(encode(getattr(command, name))) for name, encode in grown}
+    encoded = {
+        name: msgspec.Raw(encode(value))
+        for name, encode in grown
+        if (value := getattr(command, name)) is not None
+    }
     if isinstance(command, ContextWrite):
         encoded["rules"] = msgspec.Raw(_encode_rules(command.rules))
     fields = list(msgspec.structs.astuple(msgspec.structs.replace(command, **encoded)))

@@ -2,11 +2,11 @@
 
 Text is copied when a model searches the chat history with a tool, or remembers a fact about the
 user. Each copy cites its sources by context id and seq, and `named_sources` extracts these
-citations.
+citations when the copy is appended.
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -33,6 +33,9 @@ RANGES_MAX: Final = 64
 ranges. Erasure uses the list to find copies of the erased text. When it is full, its two oldest
 ranges are merged."""
 
+INLINE_BYTES_MAX: Final = 64 << 10
+"""The size above which a message is given to `named_sources` in a thread."""
+
 _FIELD: Final = b'"%b":' % MADE_FROM.encode()
 _SIGN: Final = "[history: "
 _NAMED: Final = re.compile(
@@ -51,13 +54,22 @@ class DerivedMessages(msgspec.Struct, frozen=True, array_like=True):
     ranges: tuple[Range, ...] = ()
     has_others: bool = False
     """Whether this chat may contain text copied from other chats, such as search results."""
+    is_recorded: bool = False
+    """Whether each of these messages has a record of its sources, as it does from revision 7 on."""
 
-    def with_message(self, seq: int, body: bytes) -> DerivedMessages:
+    def with_message(
+        self, seq: int, body: bytes, sources: Sequence[tuple[str, int]] | None
+    ) -> DerivedMessages:
+        """Add a message. `sources` is its record, if it has one."""
         first, *rest = merged([*self.ranges, (seq, seq)])
         if len(rest) >= RANGES_MAX:
             first = first[0], rest.pop(0)[1]
-        names_other = _FIELD in body or b", other conversation " in body
-        return DerivedMessages((first, *rest), self.has_others or names_other)
+        if sources is None:
+            names_other = _FIELD in body or b", other conversation " in body
+        else:
+            names_other = any(context_id for context_id, _ in sources)
+        is_recorded = sources is not None and (self.is_recorded or not self.ranges)
+        return DerivedMessages((first, *rest), self.has_others or names_other, is_recorded)
 
 
 def may_be_derived(body: bytes) -> bool:
