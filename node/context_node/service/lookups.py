@@ -275,7 +275,7 @@ def context_view(
         revision=meta.revision,
         incarnation=str(meta.incarnation),
         last_seq=meta.last_seq,
-        head_seq=meta.head_seq,
+        head_seq=meta.chosen_seq,
         archived_seq=archived_upto(meta, state.archive_epoch),
         used_tokens=max(0, meta.window.tokens + extra_tokens(meta)),
         created_at=timestamp(meta.began_at_ms),

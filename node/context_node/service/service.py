@@ -1,6 +1,7 @@
 """Wires together all of a node's operations, and tracks whether the node is ready for requests."""
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TypedDict
 
@@ -26,6 +27,7 @@ from context_node.service.answers.writing.needs import Needs
 from context_node.service.answers.writing.replies import Replies
 from context_node.service.answers.writing.writers import Writers
 from context_node.service.appends.appends import Appends
+from context_node.service.chosen_branch import leads_detour
 from context_node.service.contexts.clock_resets import ClockResets
 from context_node.service.contexts.compactions import Compactions
 from context_node.service.contexts.previews import Previews
@@ -62,7 +64,7 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.service.windows.window_cache import WindowCache
 from context_node.service.windows.window_reads import WindowReads
-from context_node.service.write_locks import WriteLocks
+from context_node.service.write_locks import Detours, WriteLocks
 from context_node.state.shard.commands import Defaults, Rules
 from context_node.storage.disk import Worker
 
@@ -131,8 +133,13 @@ class Service:
         """Create and connect the objects that implement the node's API. `router` is None on a
         standalone node, and `bucket` is None if files are not kept in object storage."""
         loader = WindowLoader(histories, preparer.recount, rules)
+        detours = Detours(partial(leads_detour, shards), lambda id: self.writes.end_detour(id))
         common = _Common(
-            shards=shards, router=router, write_locks=WriteLocks(), rules=rules, now_ms=now_ms
+            shards=shards,
+            router=router,
+            write_locks=WriteLocks(detours),
+            rules=rules,
+            now_ms=now_ms,
         )
         self.feature_level = feature_level
         self.tenants = Tenants()

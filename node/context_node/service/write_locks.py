@@ -14,6 +14,9 @@ takes it once it has been refused twice, and a request takes it at once if it ha
 
 While such a request only reads, it lends the lock (`lent`) to stops, live text and erasures
 (`borrow`), so that these do not wait for a large window.
+
+A turn's detour (see `chosen_branch.py`) runs inside `kept`. So a task that gets the lock and finds
+a detour knows that it has lost its task, and ends it first.
 """
 
 import asyncio
@@ -74,10 +77,19 @@ class _ContextLock:
     """False inside `kept`."""
 
 
+@dataclass(frozen=True, slots=True)
+class Detours:
+    """Finds and ends a context's detour, given the context's id."""
+
+    is_under_way: Callable[[str], bool]
+    end: Callable[[str], Awaitable[None]]
+
+
 class WriteLocks:
     """The locks of a node's contexts. A task that holds one may call any method again."""
 
-    def __init__(self) -> None:
+    def __init__(self, detours: Detours | None = None) -> None:
+        self._detours = detours
         self._locks = WeakValueDictionary[str, _ContextLock]()
 
     async def repeat[Result](
@@ -90,7 +102,7 @@ class WriteLocks:
         that task may be waiting for them.
         """
         for _ in range(FREE_ATTEMPTS):
-            if context_id in self._locks and not is_urgent:
+            if not is_urgent and (context_id in self._locks or self._is_on_detour(context_id)):
                 async with self.hold(context_id):
                     pass  # The writes that have waited go on together, and share an fsync.
             with suppress(Stale):  # A stale command has changed nothing.
@@ -107,9 +119,11 @@ class WriteLocks:
         """Make new writes to a context wait until the block ends."""
         lock = self._locks.setdefault(context_id, _ContextLock())
         if lock.writing.is_own:  # A borrower would wait for the owner, who waits for the borrower.
+            await self._end_lost_detour(context_id)
             yield
             return
         async with lock.owning.held(), lock.writing.held():
+            await self._end_lost_detour(context_id)
             yield
 
     @asynccontextmanager
@@ -130,6 +144,20 @@ class WriteLocks:
                 yield
             finally:
                 lock.may_lend = could_lend
+
+    def keeps(self, context_id: str) -> bool:
+        """Whether this task is inside `kept`."""
+        lock = self._locks.get(context_id)
+        return lock is not None and not lock.may_lend and lock.writing.is_own
+
+    def is_own_detour(self, context_id: str) -> bool:
+        """Whether the context is on a recorded detour of this task."""
+        return self.keeps(context_id) and self._is_on_detour(context_id)
+
+    async def wait_for_detour(self, context_id: str) -> None:
+        """Wait until another task's detour is over, or end one that has lost its task."""
+        async with self.borrow(context_id):
+            await self._end_lost_detour(context_id)
 
     def is_kept(self, context_id: str) -> bool:
         """Whether another task is inside `kept`."""
@@ -154,3 +182,11 @@ class WriteLocks:
             yield
         finally:
             await lock.writing.take()
+
+    def _is_on_detour(self, context_id: str) -> bool:
+        return self._detours is not None and self._detours.is_under_way(context_id)
+
+    async def _end_lost_detour(self, context_id: str) -> None:
+        if self._detours and not self.keeps(context_id) and self._is_on_detour(context_id):
+            async with self.kept(context_id):
+                await self._detours.end(context_id)

@@ -246,7 +246,7 @@ def context_row(
 
 
 def _lineage(meta: ContextMeta) -> Lineage:
-    bounds = ",".join(f"{first},{last + 1}" for first, last in meta.branch.ranges)
+    bounds = ",".join(f"{first},{last + 1}" for first, last in meta.chosen_branch.ranges)
     return Lineage("{" + bounds + "}", meta.history.copied_seq)
 
 

@@ -86,7 +86,12 @@ class ContextCopy:
         If Postgres lacks the newest messages, the restored context ends at the last archived one.
         """
         if meta.last_seq > (last_seq := self.last_seq):
-            meta = meta_upto(meta, last_seq, Branch(meta.branch.between(1, last_seq)).head)
+            head, chosen = (
+                Branch(branch.between(1, last_seq)).head
+                for branch in (meta.branch, meta.chosen_branch)
+            )
+            meta = meta_upto(meta, last_seq, head)
+            meta.tree = replace(meta.tree, chosen=None if chosen == head else chosen)
             window = new_window(
                 extents_upto(window.extents, last_seq), meta.version, window.speakers
             )

@@ -260,7 +260,7 @@ class Appends(Operations):
         """
         # No read barrier is needed: the replica has applied that write and all earlier ones (H5).
         async with self.write_locks.lent(context_id):
-            window = await self.windows.read_on(replica, context_id, read)
+            window = await self.windows.read_chosen(replica, context_id, read)
         if settings is not None and not self.settings.are_in_force(
             replica, context_id, settings, read
         ):
@@ -548,8 +548,9 @@ class Appends(Operations):
                 branch = meta.visible(parent.seq, parent.prompt_seq)
             found = await self.loader.calls(replica, context, branch, retry.calls)
             command = replace(command, found=found)
-        # A turn may have made its own branch the active one for a moment.
-        self.write_locks.check_not_kept(command.context_id)
+        self.write_locks.check_not_kept(command.context_id)  # A detour may lack its record.
+        if self.write_locks.is_own_detour(command.context_id):
+            command = replace(command, is_detour=True)
         try:
             return cast(Appended, accepted(await replica.propose(command)))
         except Stale as stale:

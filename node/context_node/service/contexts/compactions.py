@@ -49,8 +49,7 @@ class Compactions(Operations):
 
         async def attempt() -> Rewritten:
             replica, command = await self._rewrite_command(context_id, request)
-            # A turn may have made its own branch the active one for a moment.
-            self.write_locks.check_not_kept(context_id)
+            self.write_locks.check_not_kept(context_id)  # A detour may lack its record.
             return cast(Rewritten, accepted(await replica.propose(command)))
 
         async with self.writes.cleaning_quotes(context_id):  # It may hide messages.

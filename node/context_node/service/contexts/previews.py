@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import in_slices, in_thread, next_slice, reserve_memory
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
+from context_node.service.chosen_branch import find_on_chosen_branch
 from context_node.service.contexts.setting_changes import setting_changes
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.lookups import (
@@ -109,7 +110,7 @@ class Previews(Operations):
     async def _of_context(
         self, replica: Replica, context_id: str, request: PreviewPolicy
     ) -> PolicyPreview:
-        await replica.read_barrier()
+        await find_on_chosen_branch(self, context_id)
         await reserve_memory(require_context(replica, context_id).meta.history.size_bytes)
         states = await self.settings.dry_run(replica, context_id, request.settings)
         views = [await copied_view(replica, state, context_id, self.rules) for state in states]

@@ -7,7 +7,7 @@ same values.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from context_node.admission.scheduler import gather_all, reserve_memory
 from context_node.cluster.replication.local_history import patched_rows
 from context_node.cluster.replication.replica import Replica
+from context_node.service.chosen_branch import find_on_chosen_branch
 from context_node.service.contexts.calibration import reported_extra
 from context_node.service.contexts.settings import ContextSettings
 from context_node.service.history import with_patches
@@ -38,6 +39,7 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.state.api.errors import (
     ContextNotFound,
+    Stale,
     Unprocessable,
     VersionConflict,
     accepted,
@@ -191,7 +193,7 @@ class Writes(Operations):
 
         Returns the context's settings and status.
         """
-        replica, context = await find_context(self.shards, context_id)
+        replica, context = await find_on_chosen_branch(self, context_id)
         used = request.used_tokens
         if used is None:
             used = describe_context(replica, context).used_tokens
@@ -278,6 +280,35 @@ class Writes(Operations):
         )
         accepted(await replica.propose(command))
         return find_view(replica, context_id)
+
+    async def move_window(self, context_id: str, seq: int, if_version: int) -> None:
+        """Take the window to the branch that ends with message `seq`, and leave the user's choice
+        as it is. This begins, continues or ends a detour.
+
+        Call it inside `WriteLocks.kept`. It is never forwarded, because that lock is this node's.
+        Raises `Stale` unless the context stays at `if_version` until the switch.
+        """
+        replica, context = await find_with_memory(self.shards, context_id)
+        if context.meta.version != if_version:
+            raise Stale("Another write came before the switch.")
+        basis = version_basis(context)
+        head = await self.loader.new_head(replica, context, seq)
+        command = SwitchBranch(
+            context_id, self.now_ms(), self.rules, head, basis=basis, is_detour=True
+        )
+        accepted(await replica.propose(command))
+
+    async def end_detour(self, context_id: str) -> None:
+        """Take the window back to the user's branch, if it is on a detour. Call this inside
+        `WriteLocks.kept`."""
+
+        async def attempt() -> None:
+            meta = (await find_context(self.shards, context_id))[1].meta
+            if meta.is_on_detour:
+                await self.move_window(context_id, meta.chosen_seq, meta.version)
+
+        with suppress(ContextNotFound):
+            await self.write_locks.repeat(context_id, attempt)
 
     @write(On.SHARD_LEADER)
     async def hide(self, context_id: str, seq: int, hidden: bool) -> Rewritten:
@@ -367,7 +398,14 @@ class Writes(Operations):
             return Rewritten(meta.version)
         head = await self.loader.window_at(replica, context, meta, meta.head_seq)
         command = SwitchBranch(
-            context_id, self.now_ms(), self.rules, head, key=key, basis=basis, hiding=new
+            context_id,
+            self.now_ms(),
+            self.rules,
+            head,
+            key=key,
+            basis=basis,
+            hiding=new,
+            is_detour=self.write_locks.is_own_detour(context_id),
         )
         return cast(Rewritten, accepted(await replica.propose(command)))
 

@@ -11,7 +11,7 @@ from itertools import accumulate
 
 from context_node.admission.scheduler import LARGE_WORK_BYTES, reserve_memory
 from context_node.cluster.replication.replica import Replica
-from context_node.service.chosen_branch import find_on_chosen_branch
+from context_node.service.chosen_branch import find_for_history, find_on_chosen_branch
 from context_node.service.history import HistoryReader, with_export_marks, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
@@ -59,9 +59,9 @@ class Reads(Operations):
         By default the result is up to date. To allow a stale read from this node's replica, set
         `local` to the oldest version of the context that is acceptable.
         """
-        return describe_context(
-            *await find_on_chosen_branch(self, context_id, local), has_preamble=True
-        )
+        # The version and the size are the window's, but a local read must work without a leader.
+        find = find_on_chosen_branch if local is None else find_for_history
+        return describe_context(*await find(self, context_id, local), has_preamble=True)
 
     @read(On.SHARD_REPLICA)
     async def page(
@@ -84,7 +84,7 @@ class Reads(Operations):
             branch: Which messages to show if the chat has edits or regenerated answers.
             is_shared: Return only messages that may be recalled into the user's other chats.
         """
-        replica, context = await find_on_chosen_branch(self, context_id, local)
+        replica, context = await find_for_history(self, context_id, local)
         shown = context.meta.shared() if is_shared else shown_branch(context.meta, branch)
         start = from_seq
         if start is None:
@@ -109,7 +109,7 @@ class Reads(Operations):
         Passing `local=N` allows a possibly stale read from this node's replica, provided that it
         has at least version N of the context.
         """
-        replica, context = await find_on_chosen_branch(self, context_id, local)
+        replica, context = await find_for_history(self, context_id, local)
         shown = shown_branch(context.meta, branch)
         skipped = shown.before(shown.head + 1, offset)
         ranges = shown.before(skipped[0][0] if skipped else shown.head + 1, limit)
@@ -136,7 +136,7 @@ class Reads(Operations):
         meta = context.meta
         revision = meta.revision
         tree, last_seq = meta.tree, meta.last_seq
-        head_seq = shown.head if isinstance(branch, int) else meta.head_seq
+        head_seq = shown.head if isinstance(branch, int) else meta.chosen_seq
         read_rows = partial(self.histories.read, replica, context, ranges, descending=descending)
         # Most pages are small, so try without reserving memory first.
         rows = await read_rows(bytes_max=min(LARGE_WORK_BYTES, PAGE_BYTES_MAX))
@@ -258,5 +258,5 @@ def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
         check_seq(meta, branch)
         return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))
     if branch == "visible":
-        return meta.visible()
-    return Tree().branch(meta.last_seq) if branch == "all" else meta.branch
+        return meta.visible(meta.chosen_seq)
+    return Tree().branch(meta.last_seq) if branch == "all" else meta.chosen_branch

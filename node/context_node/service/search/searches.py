@@ -468,7 +468,7 @@ async def choose_contexts(
                 continue  # It has changed between two slices.
             ordinal, meta, tail = found[context_id]
             if shown is None:
-                branch, title = meta.branch, title_of(meta.metadata)
+                branch, title = meta.chosen_branch, title_of(meta.metadata)
             elif (for_model := shown(context_id, meta)) is not None:
                 branch, title = for_model, ""
             else:

@@ -124,8 +124,8 @@ class Subscription:
         something to send."""
         self._wake.set()
         self._has_open = bool(meta.opened)
-        self._tree, self._head = meta.tree, meta.head_seq
-        self._is_switched = self._position > 0 and self._position not in meta.branch
+        self._tree, self._head = meta.tree, meta.chosen_seq
+        self._is_switched = self._position > 0 and self._position not in meta.chosen_branch
         """Whether the subscriber still has to be told that the chat has switched to another version
         of its history, for example because the user edited an earlier question."""
         self._turn = meta.turn and meta.turn.view
@@ -147,8 +147,10 @@ class Subscription:
         if self._is_purged:
             return  # the event belongs to a new context with the same id
         if meta is not None:
-            self._is_switched |= meta.tree.switched_version != self._tree.switched_version
-            self._tree, self._head, self._has_open = meta.tree, meta.head_seq, bool(meta.opened)
+            has_moved = meta.tree.switched_version != self._tree.switched_version
+            is_detour = meta.is_on_detour or self._tree.chosen is not None
+            self._is_switched |= has_moved and not (is_detour and meta.chosen_seq == self._head)
+            self._tree, self._head, self._has_open = meta.tree, meta.chosen_seq, bool(meta.opened)
         if event.grown and not self._frames.is_large:
             self._frames.forget()  # The message may be quite another one.
         if event.grown and event.first_seq <= max(self._position, self._reading_upto):
@@ -167,7 +169,7 @@ class Subscription:
             self._notices.append(
                 (self._head, Frame(event.kind, None, encode_json({"id": self._context_id})))
             )
-        elif event.compacted:
+        elif event.compacted and self._tree.chosen is None:  # A detour's end reports its window.
             self._notices.append((self._head, Frame("compaction", None, self._state())))
         if meta is not None and meta.metadata != self._metadata:
             self._metadata = meta.metadata
@@ -672,11 +674,11 @@ def _first_position(replica: Replica, context: Context, cursor: int) -> int:
             last_seq=meta.last_seq,
         )
     if cursor <= 0:
-        return meta.head_seq if cursor < 0 else 0
+        return meta.chosen_seq if cursor < 0 else 0
     # The client may have an earlier revision of each message that was saved after its last one.
     history, position, since, size = meta.history, cursor, 0, 0
     has_overlap = history.overlapped_seq >= max(1, cursor - FOLLOWERS_MAX)
-    if cursor not in meta.branch or (not has_overlap and cursor > history.grown_seq):
+    if cursor not in meta.chosen_branch or (not has_overlap and cursor > history.grown_seq):
         return cursor
     seq = cursor
     while seq >= max(1, cursor - FOLLOWERS_MAX * has_overlap) and size <= FOLLOWER_BYTES_MAX:

@@ -22,7 +22,7 @@ from context_node.admission.scheduler import (
     reserve_memory,
 )
 from context_node.cluster.replication.replica import Replica
-from context_node.service.chosen_branch import find_on_chosen_branch
+from context_node.service.chosen_branch import after_detour, find_for_history
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
     require_context,
@@ -194,8 +194,16 @@ class WindowReads(Operations):
         Raises `VersionConflict` if the context's version is not `request.if_version`. Reading a
         past window may also raise the errors of `PastWindows.at_version`.
         """
-        while True:  # A turn may switch branches while the window is loaded.
-            replica, context = await find_on_chosen_branch(self, context_id, request.local)
+        replica = (await find_for_history(self, context_id, request.local))[0]
+        return await self.read_chosen(replica, context_id, request)
+
+    async def read_chosen(
+        self, replica: Replica, context_id: str, request: ReadWindow
+    ) -> WindowJson:
+        """As `read_on`, but the window is that of the user's branch, or that of the calling task's
+        own detour."""
+        while True:  # A detour may begin while the window is loaded.
+            context = await after_detour(self, replica, context_id)
             switched_version = context.meta.tree.switched_version
             del context  # The cache may drop it during the read.
             window = await self.read_on(replica, context_id, request)
@@ -401,7 +409,7 @@ class WindowReads(Operations):
         if replica.machine.follows_newer_policy(context):
             window = fit(window, plan)
         meta = replica.machine.live_meta(context)
-        window, newest = _after_adoption(meta, window), meta.open_message(meta.head_seq)
+        window, newest = _after_adoption(meta, window), meta.open_message(meta.chosen_seq)
         return msgspec.json.encode(
             {
                 "id": context.id,
@@ -409,7 +417,7 @@ class WindowReads(Operations):
                 "status": context.status,
                 "version": meta.version,
                 "last_seq": meta.last_seq,
-                "head_seq": meta.head_seq,
+                "head_seq": meta.chosen_seq,
                 "hidden": spans(meta.hidden()),
                 "cleared_seq": meta.history.hiding.cleared_seq if meta.history.hiding else 0,
                 "open_revision": newest and newest.revision,

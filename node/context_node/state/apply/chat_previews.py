@@ -43,7 +43,7 @@ def note_switch(meta: ContextMeta, items: Iterable[Item], revision: int) -> None
     """After a switch to another form of the first question, take the preview from that form, if
     the window has it."""
     tree, former = meta.tree, meta.history.preview.seq
-    if revision <= 5 or not former or former in meta.branch:
+    if revision <= 5 or not former or former in meta.chosen_branch:
         return
     questions = (item for item in items if type(item) is MessageItem and item.role == "user")
     first = next((item for item in questions if _is_for_page(item.original)), None)

@@ -177,6 +177,12 @@ def version_basis(context: Context) -> Basis:
     return replace(window_basis(context), version=context.meta.version)
 
 
+def check_no_detour(meta: ContextMeta) -> None:
+    """Raise `Stale` during a detour, for a write that is meant for the user's branch."""
+    if meta.is_on_detour:
+        raise Stale("A turn has the window on another branch.")
+
+
 def check_basis(context: Context, basis: Basis) -> None:
     """Raise `Stale` if a context has changed between the preparation of a write and its execution.
     `basis` holds the values that the write assumed, such as the model and tokenizer."""

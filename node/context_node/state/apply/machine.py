@@ -43,6 +43,7 @@ from context_node.state.apply.recounts import recounted_items
 from context_node.state.apply.rewrites import begin_run, fail_run, rebuild, replace_messages
 from context_node.state.apply.switches import (
     carry_out_switch,
+    check_detour,
     compacted_switch,
     head_window,
     switch_branch,
@@ -64,6 +65,7 @@ from context_node.state.shard.commands import (
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
+    BranchWrite,
     Command,
     Compare,
     ContextCommand,
@@ -155,6 +157,8 @@ class Machine(ShardState):
                 and (context := self.contexts.get(command.context_id)) is not None
             ):
                 check_basis(context, command.basis)
+            if isinstance(command, BranchWrite):
+                check_detour(self.contexts.get(command.context_id), command)
             if type(command) is AppendMessages:
                 if command.turn is not None:
                     return append_to_turn(self, index, command, command.turn, found)
@@ -275,7 +279,9 @@ class Machine(ShardState):
         # A retry gets its original result, even if the context has been deleted since.
         if (known := self.known_key(context, command.key, command.rules, found)) is not None:
             return known, None
-        check_active(context)
+        # A deleted context can still be read, so its detour must be able to end.
+        if not (type(command) is SwitchBranch and context.meta.is_on_detour):
+            check_active(context)
         match command:
             case SwitchBranch():
                 result, event = switch_branch(self, context, command)

@@ -11,7 +11,7 @@ import msgspec
 from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
-from context_node.state.apply.checks import check_active, check_seq
+from context_node.state.apply.checks import check_active, check_no_detour, check_seq
 from context_node.state.apply.rewrites import finish_rewrite, restored_item
 from context_node.state.shard.commands import PinMessage, StoredMessage
 from context_node.state.shard.context import ContextMeta
@@ -58,6 +58,7 @@ def check_may_pin(meta: ContextMeta, seq: int) -> None:
     `MessageNotFound`, or `Unprocessable` if the message is hidden or not on the chat's current
     branch."""
     check_seq(meta, seq)
+    check_no_detour(meta)
     if seq not in meta.branch:
         raise Unprocessable(
             f"Message {seq} is not on the active branch; switch to a branch that has it first.",

@@ -19,10 +19,16 @@ from context_node.state.api.errors import Stale, Unprocessable
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.chat_previews import note_switch
-from context_node.state.apply.checks import check_guards
+from context_node.state.apply.checks import check_guards, check_no_detour
 from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
-from context_node.state.shard.commands import NewHead, Rules, SwitchBranch
+from context_node.state.shard.commands import (
+    AppendMessages,
+    BranchWrite,
+    NewHead,
+    Rules,
+    SwitchBranch,
+)
 from context_node.state.shard.context import Context, ContextMeta
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import (
@@ -67,9 +73,25 @@ def switch_branch(state: ShardState, context: Context, command: SwitchBranch) ->
     check_guards(command, context.meta.version, context.meta.last_seq)
     switch = prepare_switch(state, context, command.head, command.rules, command.hiding)
     if switch is not None:
+        if command.is_detour and command.hiding is None:
+            meta = context.meta
+            chosen = None if switch.head.seq == meta.chosen_seq else meta.chosen_seq
+            meta.tree = replace(meta.tree, chosen=chosen)
         carry_out_switch(state, context, _without_stale_passages(context, switch), command.rules)
         state.touch(context)
     return Rewritten(context.meta.version), None if switch is None else compaction_event(context)
+
+
+def check_detour(context: Context | None, command: BranchWrite) -> None:
+    """Raise `Stale` if a command would reach another branch than the one that it is meant for."""
+    match command:
+        case SwitchBranch(is_detour=True):
+            pass  # It may begin one.
+        case AppendMessages(is_detour=True):
+            if context is None or not context.meta.is_on_detour:
+                raise Stale("The turn's detour has ended.")
+        case _ if context is not None:
+            check_no_detour(context.meta)
 
 
 def prepare_switch(

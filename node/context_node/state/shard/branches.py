@@ -107,9 +107,9 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     example, `(7, 2)` means that message 7 follows message 2. Any message that is not listed follows
     `seq - 1`."""
     head: int | None = None
-    """The seq of the last message in the conversation as the user currently sees it. Usually None,
-    which means the newest message. It is set, for example, when the user switches back from a
-    regenerated answer to the original."""
+    """The seq of the last message of the branch that has the window. Usually None, which means the
+    newest message. It is set, for example, when the user switches back from a regenerated answer to
+    the original."""
     switched_version: int = 0
     """The context's version just after the chat last switched to an alternative history, as when a
     user edits a message or regenerates an answer. 0 if it never has."""
@@ -128,6 +128,9 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
     Forking a chat copies one branch and leaves out the others, such as other variants of a
     regenerated answer. Placeholders fill the gaps, so that the copied messages keep their seqs.
     """
+    chosen: int | None = None
+    """The head that the user has chosen, while a turn has taken the window on a detour to its own
+    branch. Otherwise None, and the user's head is the window's."""
 
     def omits(self, seq: int) -> bool:
         """Return whether message `seq` is only an empty placeholder.
@@ -233,9 +236,7 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
         old = last_seq if self.head is None else self.head
         left = [*(each for each in self.left if each[0] != head), (old, version - 1)]
         new_head = None if head == last_seq else head
-        return Tree(
-            self.parents, new_head, version, tuple(left[-LEFT_MAX:]), self.pins, self.omitted
-        )
+        return replace(self, head=new_head, switched_version=version, left=tuple(left[-LEFT_MAX:]))
 
     def up_to(self, last_seq: int, head: int, version: int) -> Tree:
         """Return the chat's tree of messages as it was at an earlier `version` of the chat. The
@@ -271,6 +272,8 @@ class Tree(msgspec.Struct, frozen=True, array_like=True):
             and all(0 <= seq <= last_seq for seq in named)
             and all(0 <= at <= version for _, at in (*self.left, (0, self.switched_version)))
             and (self.head is None or 0 <= self.head < last_seq)
+            and (self.chosen is None or 0 <= self.chosen <= last_seq)
+            and self.chosen != (last_seq if self.head is None else self.head)
             and 0 not in self.pins
         )
 

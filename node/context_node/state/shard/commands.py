@@ -311,6 +311,9 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
     key: KeyUse | None = None
     basis: Basis | None = None
     hiding: Hiding | None = None
+    is_detour: bool = False
+    """Whether it begins a detour, ends one, or belongs to one. It then moves only the window, and
+    leaves the user's choice as it is. Set from feature level 7 on."""
 
 
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
@@ -344,6 +347,8 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     guessed_budget: int | None = None
     """The budget to which a guessed one rises, because a response has named its model. The rules
     before revision 6 know no guessed budget, so it has no effect under them."""
+    is_detour: bool = False
+    """Whether it belongs to the detour that the context is on. Set from feature level 7 on."""
 
 
 class LearnedLimit(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -782,6 +787,8 @@ PreparedCommand = (
 )
 """The Raft commands that the leader computes from a context's current state. They are rejected if
 that state changes before they are applied."""
+BranchWrite = AppendMessages | SwitchBranch | RewriteWindow | RebuildWindow
+"""The Raft commands that are meant for one branch. A detour refuses all but its own."""
 KeyedWrite = SwitchBranch | PatchMetadataCommand | ReportUsage | RewriteWindow | RebuildWindow
 """The Raft commands that share the code for handling idempotency keys. A retry of one returns the
 original result. A first attempt fails if the context has been deleted."""
@@ -847,8 +854,9 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 _ADDED_FIELDS: Final[Mapping[type, int]] = {
-    AppendMessages: 2,
     PutConfig: 4,
+    AppendMessages: 3,
+    SwitchBranch: 1,
     DeletePolicyCommand: 1,
     EraseMessage: 1,
 }

@@ -409,6 +409,21 @@ class ContextMeta(msgspec.Struct, array_like=True):
         a message is edited or an answer is regenerated."""
         return self.tree.branch(self.head_seq)
 
+    @property
+    def is_on_detour(self) -> bool:
+        """Whether a turn has taken the window to a branch that the user has left."""
+        return self.tree.chosen is not None
+
+    @property
+    def chosen_seq(self) -> int:
+        """The head that readers see. It differs from `head_seq` only during a detour."""
+        return self.head_seq if self.tree.chosen is None else self.tree.chosen
+
+    @property
+    def chosen_branch(self) -> Branch:
+        """The branch that readers see. It differs from `branch` only during a detour."""
+        return self.tree.branch(self.chosen_seq)
+
     def hidden(self, prompt_seq: int | None = None) -> list[Hidden]:
         """Return the ranges of messages that a user has hidden from the model.
 
@@ -444,7 +459,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
 
     def shared(self) -> Branch:
         """Return the seqs of the messages that recall may show in the same user's other chats."""
-        return Branch(self.visible().between(self.sharing.withheld_seq + 1, self.last_seq))
+        visible = self.visible(self.chosen_seq)
+        return Branch(visible.between(self.sharing.withheld_seq + 1, self.last_seq))
 
     def is_visible(self, seq: int) -> bool:
         """Return whether a message is on the active branch and not hidden from the model."""

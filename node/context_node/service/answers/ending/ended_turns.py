@@ -21,6 +21,7 @@ from context_node.state.api.views import TurnState
 from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.context import ACTIVE
 from context_node.state.shard.turns import turn_ended
+from context_node.state.window.stored_items import info_decoder
 from context_windows.preparation.new_messages import NewMessage
 
 
@@ -53,19 +54,33 @@ class EndedTurns:
         cut_seq = answer.interruption_seq(token)
         if not answer.is_unbroken_from(cut_seq):
             return
-        is_shown = meta.tree.parent(cut_seq) in meta.branch
+        is_shown = turn.last_seq in meta.branch or (
+            meta.tree.parent(cut_seq) in meta.branch and await self._was_replaced(ref, given_up)
+        )
         shown_seq = meta.head_seq
         turn = replace(turn, calls=answer.before(cut_seq).calls)
         # An id names one message, and the writer goes on sending the old one.
         id = given_up.id and f"{given_up.id}~late"
         draft = tool_parts.reopened(replace(given_up.as_new(), id=id))
         draft = marks.with_fields(draft, {OUTCOMES: None})
-        await self.log.restart(ref, turn, cut_seq, answer=draft)
-        if not is_shown:  # The user is reading another branch.
+        async with self.log.on_branch_of(ref, 0 if is_shown else turn.last_seq):
+            await self.log.restart(ref, turn, cut_seq, answer=draft)
+        if not is_shown and ref.meta.chosen_seq != shown_seq:
+            # A detour without a record has taken the restart's switch for the user's.
             await self.log.switch(ref, shown_seq)
         # Call ids may come again, so a later result of this writer could land in these places.
         for stored in ref.left_open_for(token):
             await self.log.finalize_open_message(ref, stored.seq, stored.as_new())
+
+    async def _was_replaced(self, ref: ContextRef, ending: Stored) -> bool:
+        """Whether the node has shown the previous answer in place of this one, which had no word.
+        That switch follows the ending, whereas a user who had gone back did so before it."""
+        if not ending.is_empty_answer:
+            return False
+        wanted = [(ending.seq, ending.seq)]
+        with ref.unchanged():
+            (row,) = await self.histories.stored_messages(ref.replica, ref.context, wanted)
+        return ref.meta.tree.switched_version > info_decoder.decode(row.info).version
 
     async def write(self, ref: ContextRef, token: str, writing: Writing) -> TurnResult:
         """Store what a turn that has ended still takes. Raises `TurnEnded` for all else."""

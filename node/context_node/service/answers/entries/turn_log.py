@@ -21,11 +21,13 @@ from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.live_answers import Handed, LiveAnswers
 from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
+from context_node.service.chosen_branch import RECORDED_LEVEL
 from context_node.service.contexts.writes import Writes
 from context_node.service.history import HistoryReader
 from context_node.service.write_locks import WriteLocks
 from context_node.state.api.answers import Interruption, Piece, with_piece
 from context_node.state.api.errors import (
+    ApiError,
     IdempotencyConflict,
     RateLimited,
     Stale,
@@ -377,30 +379,53 @@ class TurnLog:
 
     @asynccontextmanager
     async def on_branch_of(self, ref: ContextRef, seq: int) -> AsyncIterator[None]:
-        """Make a branch with message `seq` active during the block, and then the user's again.
+        """Take the window on a detour to a branch with message `seq` during the block.
 
-        Only the active branch has a window, and can get new messages.
+        Only the branch that has the window can get new messages. See `service/chosen_branch.py`.
         """
-        meta = ref.meta
-        if not seq or seq in meta.branch:
+        if not seq or seq in ref.meta.branch:
             yield
             return
-        shown, version = meta.head_seq, meta.version + 1
+        is_recorded = ref.meta.is_on_detour or ref.replica.level() >= RECORDED_LEVEL
+        detour = self._detour if is_recorded else self._unrecorded_detour
+        leaf = ref.meta.tree.newest_leaf(seq, ref.meta.last_seq)
+        async with self.write_locks.kept(ref.id), detour(ref, leaf):
+            if seq not in ref.meta.branch:
+                raise Stale("The user has switched again.")
+            yield
+
+    @asynccontextmanager
+    async def _detour(self, ref: ContextRef, head: int) -> AsyncIterator[None]:
+        is_nested, former = ref.meta.is_on_detour, ref.meta.head_seq
+        with ref.next_write() as version:
+            await self.writes.move_window(ref.id, head, version)
+        try:
+            yield
+        finally:
+            if is_nested:
+                await self.write_locks.repeat(
+                    ref.id, lambda: self.writes.move_window(ref.id, former, ref.meta.version)
+                )
+            else:
+                # The block's writes stand even if this fails. The next request then ends it.
+                with suppress(ApiError):
+                    await self.writes.end_detour(ref.id)
+
+    @asynccontextmanager
+    async def _unrecorded_detour(self, ref: ContextRef, head: int) -> AsyncIterator[None]:
+        """Make a detour that nodes of 0.6 can apply: two switches, which look like the user's."""
+        shown, version = ref.meta.head_seq, ref.meta.version + 1
 
         async def switch_back() -> None:
             has_user_chosen = not ref.exists or ref.meta.tree.switched_version != version
             if not has_user_chosen:
                 await self.switch(ref, shown)
 
-        # Any other write would take this branch for the user's.
-        async with self.write_locks.kept(ref.id):
-            await self.switch(ref, meta.tree.newest_leaf(seq, meta.last_seq))
-            try:
-                if seq not in ref.meta.branch:
-                    raise Stale("The user has switched again.")
-                yield
-            finally:
-                await self.write_locks.repeat(ref.id, switch_back)
+        await self.switch(ref, head)
+        try:
+            yield
+        finally:
+            await self.write_locks.repeat(ref.id, switch_back)
 
     def _handed(self, ref: ContextRef) -> Handed | None:
         live = self.answers.contexts.get(ref.id)
