@@ -13,6 +13,7 @@ from support.random_chats.snapshots import (
     number_of,
     of_kind,
     question_with,
+    words_in,
     words_in_window,
     words_of,
 )
@@ -39,6 +40,8 @@ class WindowReference:
     pinned: set[int] = field(default_factory=set)
     unpinned: set[int] = field(default_factory=set)
     """The seqs of the messages that are pinned, and of those that no longer are."""
+    sent_pinned: set[str] = field(default_factory=set)
+    """The words of the messages that were pinned when they were sent. No page shows that."""
     summaries: dict[str, set[str]] = field(default_factory=dict)
     """The words that each summary was made from."""
     appended: set[str] = field(default_factory=set)
@@ -78,6 +81,8 @@ class WindowReference:
             if is_copy or (each.stored.get("pinned") and not old.seqs_of(each.words[0])):
                 self.pinned.add(each.seq)
         for request in sent.requests:
+            if isinstance(message := request.body.get("message"), dict) and message.get("pinned"):
+                self.sent_pinned.update(words_in(message["content"]))
             self.is_lowered |= request.kind == "write" and "token_budget" in request.told
             if request.kind == "pin":
                 self.pinned.add(request.seq)
