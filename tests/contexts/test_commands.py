@@ -5,6 +5,7 @@ from typing import get_args
 import msgspec
 import pytest
 
+from context_node.state.api.ancestry import Closure
 from context_node.state.api.usage import Payer
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import (
@@ -21,12 +22,14 @@ from context_node.state.shard.commands import (
     Archived,
     BeginRun,
     BeginWithdrawal,
+    CloseFork,
     Command,
     Compare,
     ContextWrite,
     CopyPolicy,
     Defaults,
     DeletePolicyCommand,
+    EndForkTasks,
     EndWithdrawals,
     EraseMessage,
     FailRun,
@@ -256,6 +259,12 @@ GOLDEN: list[tuple[Command, str]] = [
     (WithdrawQuotes("c", 1, RULES, ("d",)), "95aa77697468647261772f31a16301940102030491a164"),
     (WithholdMessages("c", 1, RULES, 5, 6), "96aa77697468686f6c642f32a1630194010203040506"),
     (EndWithdrawals(1, (2,)), "93b07769746864726177616c2d656e642f31019102"),
+    (
+        CloseFork("c", 1, RULES, "u", Closure("d", "v", 2), True),
+        "97ac636c6f73652d666f726b2f31a163019401020304a17583a26964a164a3756964a176a87265766973696f6e"
+        "02c3",
+    ),
+    (EndForkTasks(1, (2,)), "93b0666f726b2d7461736b732d656e642f31019102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

@@ -12,7 +12,6 @@ from click.testing import CliRunner, Result
 from context_node.cli.commands import main
 from context_node.service.privacy import selections
 from context_node.state.api.errors import Unavailable
-from context_node.state.shard.audit import Actor
 from contextstore import AsyncStore
 from support.nodes.in_process import Served, served
 
@@ -116,14 +115,15 @@ async def test_an_erasure_that_is_cut_says_so_and_a_repeat_finds_the_rest(
 ) -> None:
     async with served(tmp_path, shards=2) as one:
         own, others = await fill(one)
-        purge, calls = one.node.service.selections.purge_in_shard, iter(range(works, -99, -1))
+        selections, calls = one.node.service.selections, iter(range(works, -99, -1))
+        purge = selections.purge_and_close_in_shard
 
-        async def fail_once(shard: int, contexts: list[Any], actor: Actor) -> list[str]:
+        async def fail_once(*arguments: Any) -> list[str]:
             if next(calls) == 0:
                 raise Unavailable("The shard has no leader.")
-            return await purge(shard, contexts, actor)
+            return await purge(*arguments)
 
-        monkeypatch.setattr(one.node.service.selections, "purge_in_shard", fail_once)
+        monkeypatch.setattr(selections, "purge_and_close_in_shard", fail_once)
         body: dict[str, Any] = ANA
         while (response := await one.api.call("POST", "/v1/erasures", body)).status == 202:
             body = {**ANA, "cursor": response.json["next_cursor"]}

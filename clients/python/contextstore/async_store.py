@@ -480,7 +480,12 @@ class AsyncStore:
         return ProfileCalls(self._shared.exchange, self._shared.prefix, user)
 
     async def erase(
-        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
+        self,
+        prefix: str = "",
+        *,
+        metadata: Mapping[str, Any] | None = None,
+        dry_run: bool = False,
+        keep_forks: bool = False,
     ) -> Receipt:
         """Permanently erase all contexts of a user, including deleted contexts that could still be
         restored (`POST /erasures`).
@@ -493,12 +498,15 @@ class AsyncStore:
             prefix: Contexts whose ids begin with it.
             metadata: Contexts whose metadata has all these values.
             dry_run: Only report what would be erased.
+            keep_forks: Leave their owners' public forks public, if those do not match themselves.
 
         Raises:
             ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
         """
         common = self._shared
-        return await self._run(erasure(common.exchange, common.prefix, prefix, metadata, dry_run))
+        return await self._run(
+            erasure(common.exchange, common.prefix, prefix, metadata, dry_run, keep_forks)
+        )
 
     async def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
@@ -1607,14 +1615,16 @@ class AsyncContext:
         """
         return await self._store._run(self._calls.erase_message(message))
 
-    async def delete(self, *, purge: bool = False) -> None:
+    async def delete(self, *, purge: bool = False, keep_forks: bool = False) -> None:
         """Delete the context, if it exists (`DELETE /contexts/{id}`). By default this is a soft
         delete: the context can still be read, and `restore` brings it back.
 
         Args:
             purge: Erase the context permanently instead.
+            keep_forks: Leave the owner's public forks public. By default they become private,
+                until the context is restored.
         """
-        await self._store._run(self._calls.delete(purge))
+        await self._store._run(self._calls.delete(purge, keep_forks))
 
     async def restore(self) -> ContextInfo:
         """Bring back a context that was soft-deleted with `delete` (`PUT /contexts/{id}`).

@@ -471,7 +471,12 @@ class Store:
         return ProfileCalls(self._shared.exchange, self._shared.prefix, user)
 
     def erase(
-        self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, dry_run: bool = False
+        self,
+        prefix: str = "",
+        *,
+        metadata: Mapping[str, Any] | None = None,
+        dry_run: bool = False,
+        keep_forks: bool = False,
     ) -> Receipt:
         """Permanently erase all contexts of a user, including deleted contexts that could still be
         restored (`POST /erasures`).
@@ -484,12 +489,15 @@ class Store:
             prefix: Contexts whose ids begin with it.
             metadata: Contexts whose metadata has all these values.
             dry_run: Only report what would be erased.
+            keep_forks: Leave their owners' public forks public, if those do not match themselves.
 
         Raises:
             ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
         """
         common = self._shared
-        return self._run(erasure(common.exchange, common.prefix, prefix, metadata, dry_run))
+        return self._run(
+            erasure(common.exchange, common.prefix, prefix, metadata, dry_run, keep_forks)
+        )
 
     def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
@@ -1591,14 +1599,16 @@ class Context:
         """
         return self._store._run(self._calls.erase_message(message))
 
-    def delete(self, *, purge: bool = False) -> None:
+    def delete(self, *, purge: bool = False, keep_forks: bool = False) -> None:
         """Delete the context, if it exists (`DELETE /contexts/{id}`). By default this is a soft
         delete: the context can still be read, and `restore` brings it back.
 
         Args:
             purge: Erase the context permanently instead.
+            keep_forks: Leave the owner's public forks public. By default they become private,
+                until the context is restored.
         """
-        self._store._run(self._calls.delete(purge))
+        self._store._run(self._calls.delete(purge, keep_forks))
 
     def restore(self) -> ContextInfo:
         """Bring back a context that was soft-deleted with `delete` (`PUT /contexts/{id}`).

@@ -614,12 +614,19 @@ export interface components {
          *     - `uid` tells the context from others that have had its id. Unlike `incarnation`, it survives a
          *       restore.
          *     - `ancestors` has the contexts that it was forked from, the root first and its source last.
+         *     - `closed_by` has the deleted ancestors that have made this public fork private. It becomes
+         *       public again when all of them are restored, unless somebody has set its visibility.
+         *     - `closed_forks` is true for a deleted context whose deletion has closed its public forks.
          */
         Ancestry: {
             /** @default  */
             uid: string;
             /** @default [] */
             ancestors: components["schemas"]["Ancestor"][];
+            /** @default [] */
+            closed_by: components["schemas"]["Closure"][];
+            /** @default false */
+            closed_forks: boolean;
         };
         /**
          * Ancestor
@@ -630,6 +637,17 @@ export interface components {
             id: string;
             uid: string;
             seq: number;
+        };
+        /**
+         * Closure
+         * @description An ancestor whose deletion has made a public fork private. `revision` is the one that the
+         *     ancestor had then.
+         */
+        Closure: {
+            id: string;
+            uid: string;
+            /** @default 0 */
+            revision: number;
         };
         /**
          * ContextsResponse
@@ -1231,6 +1249,7 @@ export type CompactionResponse = components['schemas']['CompactionResponse'];
 export type TurnView = components['schemas']['TurnView'];
 export type Ancestry = components['schemas']['Ancestry'];
 export type Ancestor = components['schemas']['Ancestor'];
+export type Closure = components['schemas']['Closure'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];
 export type ErasureResponse = components['schemas']['ErasureResponse'];

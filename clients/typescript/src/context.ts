@@ -864,12 +864,16 @@ export class Context {
    * Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and `restore`
    * undoes this.
    *
-   * @param options - `purge` erases it for good.
+   * @param options - `purge` erases it for good. The owner's public forks become private until the
+   *   context is restored, unless `keepForks` is set.
    */
-  async delete(options: { purge?: boolean } = {}): Promise<void> {
-    checkOptions(options, ["purge"]);
+  async delete(options: { purge?: boolean; keepForks?: boolean } = {}): Promise<void> {
+    checkOptions(options, ["purge", "keepForks"]);
     try {
-      const query = { purge: options.purge ? "true" : undefined };
+      const query = {
+        purge: options.purge ? "true" : undefined,
+        keep_forks: options.keepForks ? "true" : undefined,
+      };
       const response = await this.send("DELETE", "", { query });
       const advice = response.headers.get("x-erasure-advice");
       if (advice) console.warn(`contextstore: A purge may not be complete. ${advice}`);

@@ -50,11 +50,15 @@ export interface AuditFilter {
 
 export async function erase(
   shared: Shared,
-  options: Selector & { dryRun?: boolean },
+  options: Selector & { dryRun?: boolean; keepForks?: boolean },
 ): Promise<Receipt> {
-  checkOptions(options, ["prefix", "metadata", "dryRun"]);
+  checkOptions(options, ["prefix", "metadata", "dryRun", "keepForks"]);
   const dry_run = !!options.dryRun;
-  const selector = { ...checked(shared, options), dry_run };
+  const selector = {
+    ...checked(shared, options),
+    dry_run,
+    keep_forks: options.keepForks || undefined,
+  };
   const sum = { dry_run, contexts: 0, messages: 0, ids: [] as string[] };
   const request_ids: string[] = [];
   const kept = new Set<string>();

@@ -306,7 +306,14 @@ export class Store {
    *
    * @throws `TypeError` if the selector or one of its values is empty.
    */
-  erase(options: Selector & { /** Only report it. */ dryRun?: boolean }): Promise<Receipt> {
+  erase(
+    options: Selector & {
+      /** Only report it. */
+      dryRun?: boolean;
+      /** Leave their owners' public forks public, if those do not match themselves. */
+      keepForks?: boolean;
+    },
+  ): Promise<Receipt> {
     return erase(this.shared, options);
   }
 

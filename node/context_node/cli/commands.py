@@ -51,6 +51,11 @@ COMMANDS = (
     LazyCommand(
         "set-user", "conversations.set_user:set_user_command", "Give contexts their missing owner."
     ),
+    LazyCommand(
+        "close-forks",
+        "conversations.close_forks:close_forks_command",
+        "Make the public forks of deleted chats private.",
+    ),
     LazyCommand("erase", "privacy:erase_command", "Erase all contexts of a user for good."),
     LazyCommand("erase-message", "privacy:erase_message_command", "Erase one message for good."),
     LazyCommand("list", "reading:list_command", "List contexts, by their last message."),

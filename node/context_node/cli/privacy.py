@@ -47,6 +47,7 @@ class Receipt:
 @selector_options
 @node_options
 @click.option("--dry-run", is_flag=True, help="Only show what would be erased.")
+@click.option("--keep-forks", is_flag=True, help="Leave public forks that do not match public.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option("Print the receipt as JSON, with all ids.")
 @quiet_option
@@ -56,6 +57,7 @@ def erase_command(
     url: str,
     key: str | None,
     dry_run: bool,
+    keep_forks: bool,
     yes: bool,
     as_json: bool,
     quiet: bool,
@@ -79,7 +81,10 @@ def erase_command(
         raise CannotStart(
             "There is no terminal to confirm in. Check with --dry-run, and add --yes."
         )
-    send = partial(_send, url, key, {"prefix": prefix, "metadata": metadata}, quiet=quiet)
+    selector = {"prefix": prefix, "metadata": metadata} | (
+        {"keep_forks": True} if keep_forks else {}
+    )
+    send = partial(_send, url, key, selector, quiet=quiet)
     receipt = Receipt(dry_run=True)
     # A dry run also finds the contexts to show before asking for confirmation.
     if dry_run or not yes:

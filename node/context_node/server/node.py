@@ -131,6 +131,8 @@ class Node:
             stored_retention(options.retention or ""),
             has_archive=options.archive.is_on,
             clock=self.clock,
+            tenant_of=lambda context_id: self.service.tenants.of(context_id),
+            on_purged=lambda: self.service.closings.wake(),
         )
         self.runs = Scheduler(
             self.store, options.rules, self.clock.now_ms, self.histories.stored_messages
@@ -421,6 +423,7 @@ class Node:
             self.tasks.spawn(self.file_mover.run(), "file mover")
         self.tasks.spawn(self.expiry.run(), "expiry")
         self.tasks.spawn(self.service.quote_cleanups.keep_finishing(), "quote cleanups")
+        self.tasks.spawn(self.service.closings.keep_finishing(), "closed forks")
         self.tasks.spawn(self.service.other_contexts.keep_probing(), "late shards")
         self.tasks.spawn(self.service.drafts.keep_watching(self.tasks.spawn), "turns")
         if self.cluster is None:

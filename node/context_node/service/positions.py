@@ -4,12 +4,13 @@ Most are found through the database's indexes. Contexts whose latest changes are
 yet are checked in memory, so a list never waits for a disk write.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from heapq import merge, nsmallest
 from itertools import groupby, repeat
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import pause
+from context_node.state.api.requests import ListContexts
 from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
@@ -47,6 +48,26 @@ async def find_positions(
         one for one in _scan(replica, wanted, after, count, min(older, before or older)) if one
     ]
     return sorted({one[1]: one for one in [*found, *moved]}.values())[:count]
+
+
+def present_terms(replica: Replica, terms: set[int]) -> set[int]:
+    """Return those of the index terms that a context of the shard has, or has just lost."""
+    changed = [context.index_terms() for context in replica.machine.changes.contexts.values()]
+    return replica.store.listings.present(terms).union(*[terms & each for each in changed])
+
+
+async def metas_with_term(replica: Replica, term: int) -> AsyncIterator[ContextMeta]:
+    """Yield the state of each context that has an index term, perhaps twice."""
+    for context in [*replica.machine.changes.contexts.values()]:
+        if term in context.index_terms():
+            yield context.meta
+    wanted = ListFilter(ListContexts(status="any"))
+    streams = replica.store.listings.streams(wanted, (term,), None, READS_PER_SLICE)
+    for number, (_, context_id) in enumerate(merge(*streams), 1):
+        if (meta := stored_meta(replica, context_id)) is not None:
+            yield meta
+        if number % READS_PER_SLICE == 0:
+            await pause(replica)
 
 
 def _scan(

@@ -41,6 +41,7 @@ from context_node.service.lookups import Tenants
 from context_node.service.policies import NamedPolicies
 from context_node.service.preparation import MessagePreparer
 from context_node.service.privacy.audit import Audit
+from context_node.service.privacy.closings import Closings
 from context_node.service.privacy.copies import Copies
 from context_node.service.privacy.descendants import Descendants
 from context_node.service.privacy.member_erasures import MemberErasures
@@ -169,6 +170,7 @@ class Service:
             has_archive=has_archive,
             random_bytes=random_bytes,
             stop_turn=lambda context_id: self.stops.stop_before_deletion(context_id),
+            finish_fork_tasks=lambda replica, wanted: self.closings.finish(replica, wanted),
         )
         self.compactions = Compactions(
             **common, writes=self.writes, loader=loader, preparer=preparer
@@ -213,6 +215,9 @@ class Service:
         )
         self.erasures = MessageErasures(**common, quote_cleanups=self.quote_cleanups, loader=loader)
         self.descendants = Descendants(self.reads, self.lists, self.files, feature_level)
+        self.closings: Closings = Closings(
+            **common, descendants=self.descendants, feature_level=feature_level
+        )
         self.copies = Copies(self.erasures, self.descendants)
         self.member_erasures = MemberErasures(
             self.erasures, self.reads, self.lists, self.writes, self.descendants

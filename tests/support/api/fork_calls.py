@@ -29,7 +29,7 @@ async def holders(one: Served, word: str = "swordfish") -> set[str]:
 
 async def open_links(one: Served) -> set[str]:
     """Return the ids of the contexts that a visitor can read."""
-    paths = {id: f"/v1/contexts/{id}/messages?visitor=true" for id in await one.ids()}
+    paths = {id: f"/v1/contexts/{id}/messages?user=" for id in await one.ids()}
     return {id for id, path in paths.items() if (await one.api.get(path)).status == 200}
 
 

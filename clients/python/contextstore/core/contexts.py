@@ -566,11 +566,12 @@ class ContextCalls:
         advice = body.get("advice", "")
         return Erased(body["seq"], body["version"], forks, is_complete, derived, advice)
 
-    def delete(self, purge: bool) -> Steps[None]:
+    def delete(self, purge: bool, keep_forks: bool) -> Steps[None]:
         """Delete the context, if it exists. With `purge`, its messages are erased for good.
         Otherwise it stays readable, but rejects writes."""
+        query = {"purge": "true" if purge else None, "keep_forks": "true" if keep_forks else None}
         try:
-            response = yield from self.send("DELETE", query={"purge": "true" if purge else None})
+            response = yield from self.send("DELETE", query=query)
             if advice := response.headers.get("x-erasure-advice"):
                 logger.warning("A purge may not be complete. %s", advice)
         except NotFound:

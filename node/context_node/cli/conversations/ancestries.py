@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.cli.remote.client import find_context
-from context_node.state.api.ancestry import Ancestor, Ancestry
+from context_node.state.api.ancestry import Ancestor, Ancestry, Closure
 from contextstore import AccessDenied, AsyncStore
 
 
@@ -24,10 +24,17 @@ async def imported_ancestry(
     """Return the ancestry for a chat whose id gets `prefix`. Raises `msgspec.ValidationError`."""
     old = msgspec.convert(exported, Ancestry)
     ancestors = [await _imported(client, each, prefix) for each in old.ancestors]
-    return replace(old, uid=_new_uid(old.uid), ancestors=tuple(ancestors))
+    # An imported context counts its revisions from the start.
+    closures = [
+        replace(await _imported(client, each, prefix), revision=0) for each in old.closed_by
+    ]
+    uid = _new_uid(old.uid)
+    return replace(old, uid=uid, ancestors=tuple(ancestors), closed_by=tuple(closures))
 
 
-async def _imported(client: AsyncStore, ancestor: Ancestor, prefix: str) -> Ancestor:
+async def _imported[Link: (Ancestor, Closure)](
+    client: AsyncStore, ancestor: Link, prefix: str
+) -> Link:
     """A fork that returns to the store of its ancestor stays a fork of that context."""
     if not prefix:
         with suppress(AccessDenied):  # It belongs to another tenant.

@@ -189,7 +189,8 @@ class Importer:
         if conversation.withheld_seq:
             await self._client.request("PUT", path, {"withheld_seq": conversation.withheld_seq})
         if conversation.is_deleted:
-            await self._client.request("DELETE", path)
+            # Each fork has the visibility that the file gives it.
+            await self._client.request("DELETE", f"{path}?keep_forks=true")
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
         """Make an imported chat show the branch that ends at seq `head`. A chat has several

@@ -21,8 +21,10 @@ from context_node.state.shard.commands import (
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
+    CloseFork,
     Command,
     Compare,
+    EndForkTasks,
     EndWithdrawals,
     EraseMessage,
     FailRun,
@@ -85,6 +87,8 @@ MakesRoom = (
     | WithdrawQuotes
     | WithholdMessages
     | EndWithdrawals
+    | CloseFork
+    | EndForkTasks
 )
 """Commands that are accepted even on a full disk, because they free space or need almost none."""
 
@@ -103,6 +107,7 @@ WithoutContext = (
     | ResetClock
     | BeginWithdrawal
     | EndWithdrawals
+    | EndForkTasks
 )
 """Log commands that do not target one existing context, such as changes to policies or to the
 cluster."""
@@ -118,6 +123,7 @@ WithoutKey = (
     | ShareContext
     | WithdrawQuotes
     | WithholdMessages
+    | CloseFork
 )
 """The Raft log commands that act on one context and do not carry an idempotency key."""
 

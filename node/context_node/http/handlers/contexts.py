@@ -89,7 +89,7 @@ async def put_context(
     """Create a context, or change its configuration.
 
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
-    context restores it."""
+    context restores it, and reopens the forks that its deletion has closed."""
     operation = await _put(call, body, key)
     if operation.gaps:
         await _check_gaps(call, context_id, Branch([*operation.gaps]))
@@ -150,13 +150,28 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
     By default this is a soft delete: the context can still be read, but rejects writes. With
     `purge=true`, its history and window are permanently erased. If the bucket of files may keep
     erased files, the header `X-Erasure-Advice` says so.
+
+    The owner's public forks become private, unless `keep_forks` is set. No fork is deleted.
     """
-    if query.purge:
-        await call.service.writes.purge_context(context_id, call.actor())
-        if advice := call.service.leftovers.advice:
-            call.headers["X-Erasure-Advice"] = advice
-    else:
-        await call.service.writes.delete_context(context_id)
+    writes, prefix = call.service.writes, await closed_prefix(call, query.keep_forks)
+    match query.purge, prefix:
+        case False, None:
+            await writes.delete_context(context_id)
+        case False, str():
+            await writes.delete_and_close(context_id, prefix)
+        case True, None:
+            await writes.purge_context(context_id, call.actor())
+        case True, str():
+            await writes.purge_and_close(context_id, call.actor(), prefix)
+    if query.purge and (advice := call.service.leftovers.advice):
+        call.headers["X-Erasure-Advice"] = advice
+
+
+async def closed_prefix(call: Call, keeps_forks: bool) -> str | None:
+    """Return the prefix under which a deletion closes forks, or None if it closes none. Until the
+    upgrade is finalized, no deletion does."""
+    closes = not keeps_forks and await call.service.feature_level.has(ANCESTRY_LEVEL)
+    return call.identity.prefix if closes else None
 
 
 @routes.add("PATCH", CONTEXT + "/metadata", WRITE, PATH, body_types=(JSON, MERGE_PATCH))

@@ -14,6 +14,7 @@ from context_node.base.security.key_format import Scope
 from context_node.http import auth
 from context_node.http.calls import DETAILS, REQUEST_ID, Call
 from context_node.http.handlers.audiences import without_note
+from context_node.http.handlers.contexts import closed_prefix
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.member_exports import member_fields, only_exchanges_of
 from context_node.http.handlers.messages import send_lines
@@ -77,13 +78,16 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     # contexts and still report the erasure as complete.
     check = subject_hash(f"{details.subject} {body.dry_run}")[:8]
     start = FIRST_PAGE if body.cursor is None else _page_start(body.cursor, check)
+    closed = await closed_prefix(call, body.keep_forks or body.dry_run)
     if body.dry_run:
         page = await call.service.selections.select(selector, start)
     else:
-        page = await call.service.selections.erase(selector, start, call.actor("selector"))
+        page = await call.service.selections.erase(selector, start, call.actor("selector"), closed)
     shared: list[str] = []
     if page.next is None and metadata.keys() == {OWNER}:
         shared = await _erase_as_member(call, metadata[OWNER], selector.prefix, body.dry_run)
+    if closed is not None:  # This includes the tasks that a failed attempt has left.
+        await call.service.closings.finish_under(selector.prefix)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
     if page.next is None:
         # Also if nothing was found: the files of an earlier attempt may be there.

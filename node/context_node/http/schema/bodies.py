@@ -534,6 +534,9 @@ class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     metadata: Annotated[dict[str, str | int | float | bool], Meta(max_length=32)] = {}
     dry_run: bool = False
     """Only report what would be erased."""
+    keep_forks: bool = False
+    """Leave the owners' public forks public, if they are not selected themselves. By default they
+    become private."""
     cursor: Cursor | None = None
 
 

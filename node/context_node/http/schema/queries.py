@@ -179,6 +179,8 @@ class PutQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     purge: bool = False
     """Permanently erase the history and the window."""
+    keep_forks: bool = False
+    """Leave the owner's public forks public. By default they become private."""
 
 
 class KeyQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

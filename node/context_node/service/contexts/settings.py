@@ -41,6 +41,7 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import FOLLOW_POLICY, CallSettings, PutContext, ReadWindow
 from context_node.state.api.results import Put
 from context_node.state.apply.checks import check_active, conflict, model_basis, version_basis
+from context_node.state.apply.closed_forks import sets_visibility
 from context_node.state.apply.dry_runs import isolated
 from context_node.state.apply.machine import Machine
 from context_node.state.apply.recounts import recounted_items
@@ -547,6 +548,7 @@ def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) 
         command.settings_hash in ("", meta.settings_hash)
         and replace(new, sizes=old.sizes) == old
         and command.approvals in (None, meta.approvals)
+        and not sets_visibility(meta, command)
         and command.gaps in (None, meta.tree.omitted)
         and changed_metadata(meta.metadata, command) == meta.metadata
         and changed_configs(meta, command, replica.machine.policies)

@@ -6,8 +6,8 @@ Token counts, hashes and timestamps are computed once, on the leader, so that al
 same values.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -39,6 +39,7 @@ from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import QuoteCleanups
 from context_node.state.api.errors import (
     ContextNotFound,
+    OutcomeUnknown,
     Stale,
     Unprocessable,
     VersionConflict,
@@ -77,6 +78,7 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import (
     Context,
 )
+from context_node.state.shard.fork_sources import ForkTask
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
 from context_node.state.window.stored_items import recent_info
@@ -104,13 +106,18 @@ class Writes(Operations):
     random_bytes: Callable[[int], bytes]
     stop_turn: Callable[[str], Awaitable[None]]
     """Called with a context's lock, just before that context is deleted."""
+    finish_fork_tasks: Callable[[Replica, Callable[[ForkTask], bool]], Awaitable[None]]
+    """Carries out those of a shard's tasks for forks that the function accepts."""
 
     @write(On.SHARD_LEADER)
     async def put_context(self, context_id: str, request: PutContext) -> StoredContext:
         """Create a context or change its configuration. A PUT that changes nothing writes
-        nothing."""
+        nothing. One that restores a context waits until the forks that it had closed are open."""
         replica = self.shards.replica_for(context_id)
         is_created = await self.settings.put(replica, context_id, request)
+        await self.finish_fork_tasks(
+            replica, lambda task: task.source.id == context_id and not task.closes
+        )
         return StoredContext(is_created, find_view(replica, context_id, has_preamble=True))
 
     @write(On.SHARD_LEADER)
@@ -209,29 +216,66 @@ class Writes(Operations):
 
     @write(On.SHARD_LEADER)
     async def delete_context(self, context_id: str) -> None:
-        """Soft-delete (tombstone) a context. Idempotent."""
+        """Soft-delete (tombstone) a context, and leave its forks as they are. Idempotent."""
+        await self._delete(context_id, None)
+
+    @write(On.SHARD_LEADER)
+    async def delete_and_close(self, context_id: str, prefix: str) -> None:
+        """Soft-delete a context, and make its owner's public forks under `prefix` private. Call
+        this from feature level 7 on. Idempotent."""
+        async with self._closing_forks(context_id):
+            await self._delete(context_id, prefix)
+
+    async def _delete(self, context_id: str, closed_prefix: str | None) -> None:
         replica = self.shards.replica_for(context_id)
         async with self.cleaning_quotes(context_id), self.write_locks.borrow(context_id):
             await self.stop_turn(context_id)
-            accepted(await replica.propose(Tombstone(context_id, self.now_ms(), self.rules)))
+            command = Tombstone(context_id, self.now_ms(), self.rules, closed_prefix)
+            accepted(await replica.propose(command))
 
     @write(On.SHARD_LEADER)
     async def purge_context(self, context_id: str, actor: Actor = NO_ACTOR) -> None:
-        """Erase a context permanently. Reads no longer find it once this returns, and its data is
-        removed from the disks soon after."""
+        """Erase a context permanently, and leave its forks as they are. Reads no longer find it
+        once this returns, and its data is removed from the disks soon after."""
         replica = self.shards.replica_for(context_id)
         async with self.cleaning_quotes(context_id):
             accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
 
+    @write(On.SHARD_LEADER)
+    async def purge_and_close(self, context_id: str, actor: Actor, prefix: str) -> None:
+        """Purge a context, and make its owner's public forks under `prefix` private. Call this
+        from feature level 7 on."""
+        replica = self.shards.replica_for(context_id)
+        async with self._closing_forks(context_id), self.cleaning_quotes(context_id):
+            command = self.purge_command(replica, context_id, actor, closed_prefix=prefix)
+            accepted(await replica.propose(command))
+
+    @asynccontextmanager
+    async def _closing_forks(self, context_id: str) -> AsyncIterator[None]:
+        """Wait for the context's tasks at the end of the block. A repeated purge does not find the
+        context, but must wait for the task of its first attempt."""
+        replica = self.shards.replica_for(context_id)
+        finish = partial(self.finish_fork_tasks, replica, lambda task: task.source.id == context_id)
+        try:
+            yield
+        except ContextNotFound, OutcomeUnknown:
+            await finish()
+            raise
+        await finish()
+
     def purge_command(
-        self, replica: Replica, context_id: str, actor: Actor, incarnation: int | None = None
+        self,
+        replica: Replica,
+        context_id: str,
+        actor: Actor,
+        incarnation: int | None = None,
+        closed_prefix: str | None = None,
     ) -> Purge:
         is_archived = self.has_archive or (
             (context := replica.context(context_id)) is not None and context.meta.archive.seq > 0
         )
-        return Purge(
-            context_id, self.now_ms(), self.rules, actor, incarnation, is_archived=is_archived
-        )
+        command = Purge(context_id, self.now_ms(), self.rules, actor, incarnation)
+        return replace(command, is_archived=is_archived, closed_prefix=closed_prefix)
 
     @write(On.SHARD_LEADER)
     async def pin(self, context_id: str, seq: int, pinned: bool) -> Rewritten:

@@ -10,11 +10,17 @@ from typing import Any
 
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, ListContexts
 from context_node.state.api.views import ContextView
+from context_node.state.shard.index_terms import field_term
 
 
 def candidates(source_id: str, prefix: str) -> ListContexts:
     """Return the request that lists a context's forks. Check each result with `inherited_seq`."""
     return ListContexts(prefix, "any", {FORKED_FROM: source_id})
+
+
+def term(source_id: str) -> int:
+    """Return the index term of the candidates, except for those with too many fields."""
+    return field_term(FORKED_FROM, source_id)
 
 
 def inherited_seq(fork: ContextView, source_created_at: str) -> int | None:

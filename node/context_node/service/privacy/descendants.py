@@ -25,8 +25,8 @@ from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY
 from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown, Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.state.api.views import ContextView
-from context_node.state.shard.fork_sources import ForkSource, fork_source, owner_hash
-from context_node.state.shard.members import is_public
+from context_node.state.shard.fork_sources import ForkSource, fork_source
+from context_node.state.shard.members import OWNER, is_public, user_id
 from context_node.storage.errors import StorageError
 
 SEARCHES_MAX = 8
@@ -44,8 +44,8 @@ class Descendant:
     last_seq: int
     """The last seq that it has inherited from the context."""
     is_own: bool
-    """Whether it has the context's owner. Without an owner, only a public fork counts, because the
-    others may belong to anybody."""
+    """Whether it has the context's owner. Without an owner, only a fork that is public or that a
+    deletion has closed counts, because the others may belong to anybody."""
     inherited: Mapping[str, int]
     """The last seq that it has from the context and from each existing fork between them, by id.
     Its nearest ancestor is last."""
@@ -136,15 +136,15 @@ class Descendants:
         self, source: ForkSource, prefix: str, changed: Collection[str], reach: Reach
     ) -> list[Descendant]:
         await self._in_shards(partial(self.files.cancel_forks, source_ids=[*changed]), reach)
-        # A node of the previous release would ignore the filter by root.
+        # A node of the previous release would ignore the filter by ancestor.
         has_records = await self.feature_level.has(ANCESTRY_LEVEL)
         tree = _Tree(source)
         for parent in tree.walk():
             if has_records and parent.root_id not in tree.root_ids:
-                family = ListContexts(prefix, "any", root_id=parent.root_id)
+                family = ListContexts(prefix, "any", ancestor=(parent.root_id, parent.id))
                 tree.add_family(parent.root_id, await self._list(family, reach))
             # This takes a search for each fork, so it leaves out the many that others may have.
-            if parent.owner_hash == source.owner_hash:
+            if parent.owner == source.owner:
                 for view in await self._list(older_forks.candidates(parent.id, prefix), reach):
                     if (seq := older_forks.inherited_seq(view, parent.created_at)) is not None:
                         tree.add_child(parent, view, seq)
@@ -186,7 +186,7 @@ class _Tree:
         self._existing = {(source.id, source.uid)}
 
     def add_family(self, root_id: str, views: Collection[ContextView]) -> None:
-        """Add the forks whose records have this root."""
+        """Add the recorded descendants of the first context with this root that the walk meets."""
         self.root_ids.add(root_id)
         self._existing.update((view.id, (view.ancestry or NO_ANCESTRY).uid) for view in views)
         for view in views:
@@ -225,6 +225,5 @@ def _as_source(view: ContextView) -> ForkSource:
 
 
 def _is_own(fork: ContextView, source: ForkSource) -> bool:
-    if owner_hash(fork.metadata) != source.owner_hash:
-        return False
-    return bool(source.owner_hash) or is_public(fork.metadata)
+    is_shared = is_public(fork.metadata) or bool((fork.ancestry or NO_ANCESTRY).closed_by)
+    return user_id(fork.metadata.get(OWNER)) == source.owner and (bool(source.owner) or is_shared)

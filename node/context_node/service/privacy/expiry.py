@@ -7,7 +7,7 @@ survives. To guard against a wrong clock, a majority of the nodes must agree tha
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -15,6 +15,7 @@ from context_node.cluster.nodes.clock import ClusterClock
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.service.contexts.writes import purge_all
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import ApiError, accepted
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.commands import Purge, Rules
@@ -38,6 +39,10 @@ STEP_PAUSE_S = 0.01
 
 CONTEXTS_PER_STEP = 100
 KEYS_PER_STEP = 2_000
+
+FORK_TASKS_MAX = 2_000
+"""A shard's expiry pauses while the forks of this many purged contexts are still to be closed, as
+when another shard is down."""
 
 KEY_SCANS_PER_TTL = 24
 """How often a shard is scanned for expired idempotency keys, as the number of scans per key
@@ -78,6 +83,9 @@ class Expiry:
     default: str
     has_archive: bool
     clock: ClusterClock
+    tenant_of: Callable[[str], str]
+    """An expiry closes the public forks that a deletion with this tenant's key would."""
+    on_purged: Callable[[], None]
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -121,7 +129,7 @@ class Expiry:
         is_used = bool(durations) or expiry.has_own_retention(replica.store)
         if is_used or machine.retention.watched_at_ms or machine.retention.default != self.default:
             await self._watch(replica, is_used)
-        if not is_used:
+        if not is_used or len(machine.fork_tasks) >= FORK_TASKS_MAX:
             return False
         state, now_ms = machine.retention, self._passed_ms()
         # The scans skip contexts during the grace period after a change of retention, so they start
@@ -171,7 +179,7 @@ class Expiry:
         """Permanently delete those of the given contexts whose retention period has ended, and
         return how many deletions were proposed to Raft. Raises an `ApiError` if a deletion fails or
         its outcome is unknown."""
-        commands = []
+        commands, closes = [], replica.known_level() >= ANCESTRY_LEVEL
         for row in rows:
             meta = read_meta(row.record)
             if replica.machine.has_expired(meta, now_ms):
@@ -184,10 +192,12 @@ class Expiry:
                         _RETENTION,
                         if_expired=True,
                         is_archived=is_archived,
+                        closed_prefix=self.tenant_of(row.id) if closes else None,
                     )
                 )
         if commands:
             await purge_all(replica, commands)
+            self.on_purged()
             await replica.flusher.stored()  # or the next step would find them again
         return len(commands)
 

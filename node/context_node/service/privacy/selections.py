@@ -156,9 +156,12 @@ class Selections(Operations):
                 yield one
             start = page.next
 
-    async def erase(self, selector: Selector, start: PageStart, actor: Actor) -> Selection:
+    async def erase(
+        self, selector: Selector, start: PageStart, actor: Actor, closed_prefix: str | None = None
+    ) -> Selection:
         """Permanently delete the next batch of contexts that match `selector`, beginning at the
-        pagination cursor `start`.
+        pagination cursor `start`. From feature level 7 on, a `closed_prefix` leaves the tasks that
+        close their owners' public forks under it.
 
         Returns the deleted contexts and the next cursor. Raises `OutcomeUnknown` if it fails
         partway.
@@ -168,7 +171,8 @@ class Selections(Operations):
         chats = [one for one in page.contexts if not is_profile(one.id)]
         try:
             # The profiles go first, because a repeat could not find them without their chats.
-            purged = [*await self._purge(profiles, actor), *await self._purge(chats, actor)]
+            purged = await self._purge(profiles, actor, None)
+            purged += await self._purge(chats, actor, closed_prefix)
             return Selection(purged, page.next, page.kept_profiles)
         except ApiError as error:
             raise OutcomeUnknown(
@@ -302,12 +306,25 @@ class Selections(Operations):
         `contexts` holds `(id, incarnation)` pairs. A context that has since been created again
         under the same id has another incarnation number, and is not erased.
         """
+        return await self._purge_here(shard, contexts, actor, None)
+
+    @write(On.SHARD_LEADER)
+    async def purge_and_close_in_shard(
+        self, shard: int, contexts: list[tuple[str, int]], actor: Actor, prefix: str
+    ) -> list[str]:
+        """As `purge_in_shard`, and leave the tasks that close their public forks under `prefix`."""
+        return await self._purge_here(shard, contexts, actor, prefix)
+
+    async def _purge_here(
+        self, shard: int, contexts: list[tuple[str, int]], actor: Actor, closed_prefix: str | None
+    ) -> list[str]:
         replica = self.shards.replica(shard)
         async with self.writes.quote_cleanups.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
             replica.machine.check_serves()
             commands = [
-                self.writes.purge_command(replica, name, actor, known) for name, known in contexts
+                self.writes.purge_command(replica, name, actor, known, closed_prefix)
+                for name, known in contexts
             ]
             purged = await purge_all(replica, commands)
             await replica.flusher.stored()
@@ -323,7 +340,9 @@ class Selections(Operations):
         replica.machine.check_serves()
         return replica
 
-    async def _purge(self, contexts: Sequence[Selected], actor: Actor) -> list[Selected]:
+    async def _purge(
+        self, contexts: Sequence[Selected], actor: Actor, prefix: str | None
+    ) -> list[Selected]:
         by_shard: dict[int, list[tuple[str, int]]] = {}
         for one in contexts:
             shard = shard_for(one.id, self.shards.count)
@@ -333,7 +352,10 @@ class Selections(Operations):
         async def purge(shard: int) -> None:
             for first in range(0, len(by_shard[shard]), PURGES_AT_ONCE):
                 some = by_shard[shard][first : first + PURGES_AT_ONCE]
-                purged.update(await self.purge_in_shard(shard, some, actor))
+                if prefix is None:
+                    purged.update(await self.purge_in_shard(shard, some, actor))
+                else:
+                    purged.update(await self.purge_and_close_in_shard(shard, some, actor, prefix))
 
         await gather_all(map(purge, by_shard))
         return [one for one in contexts if one.id in purged]

@@ -36,6 +36,7 @@ from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import (
     ApiError,
     FileNotFound,
@@ -350,10 +351,18 @@ class Backups(Operations):
         is_restoring(progress, backup)
         restored = progress.incarnation_base
         names = [name for name, seq in erasures if not seq]
+        # The backup has the forks as they were before the purge, which may have closed them.
+        closes = await self.feature_level.has(ANCESTRY_LEVEL)
+        tenant_of = self.writes.quote_cleanups.tenants.of
         for start in range(0, len(names), PURGED_AT_ONCE):
             await take_turn()
             some = names[start : start + PURGED_AT_ONCE]
-            purges = [self.writes.purge_command(replica, name, actor, restored) for name in some]
+            purges = [
+                self.writes.purge_command(
+                    replica, name, actor, restored, tenant_of(name) if closes else None
+                )
+                for name in some
+            ]
             await purge_all(replica, purges)
         for name, seq in erasures:
             if seq:

@@ -31,7 +31,7 @@ from context_node.service.routing import On, Operations, read
 from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
-from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY, Closure
 from context_node.state.api.errors import (
     ApiError,
     ContextExists,
@@ -64,7 +64,14 @@ from context_node.state.shard.erasures import omitted
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
-from context_node.state.shard.members import VISIBILITY, member_fields
+from context_node.state.shard.members import (
+    OWNER,
+    PRIVATE,
+    VISIBILITY,
+    is_public,
+    member_fields,
+    user_id,
+)
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
@@ -104,6 +111,8 @@ class ForkPoint(msgspec.Struct, frozen=True, array_like=True):
     restriction. 0 means no restriction."""
     hidden: tuple[Hiding | None, int] | None = None
     """See `_hidden`. None if a node of 0.6 has made the plan."""
+    closed_forks: bool = False
+    """Whether the source is deleted, and has closed its public forks."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True, array_like=True):
@@ -292,7 +301,9 @@ class Forks(Operations):
             changed_seq = passages.seq if changed_seq is None else min(changed_seq, passages.seq)
         withheld_seq = min(old.sharing.withheld_seq, seq)
         erasures = len(old.history.erasures)
-        point = ForkPoint(old.incarnation, erasures, seq, version, withheld_seq, _hidden(old))
+        point = ForkPoint(
+            old.incarnation, erasures, seq, version, withheld_seq, _hidden(old), _has_closed(old)
+        )
         source = _unchanged(replica, source_id, point)
         opened = _open_messages(replica, source, old, old.tree.branch(seq))
         await replica.flusher.stored()
@@ -304,6 +315,12 @@ class Forks(Operations):
         inherited = inherited_metadata(old, seq)
         private = {VISIBILITY: None, **dict.fromkeys(member_fields(inherited), False)}
         given = merged(inherited, private | dict(request.metadata or {}))
+        is_own = user_id(given.get(OWNER)) == user_id(inherited.get(OWNER))
+        if point.closed_forks and is_own and is_public(given):
+            # The deletion cannot find a fork that is finished after it.
+            closure = Closure(source_id, old.full_ancestry.uid, old.revision)
+            meta.ancestry = replace(meta.ancestry, closed_by=(closure,))
+            given = {**given, VISIBILITY: PRIVATE}
         meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
         lacks_from = version + 1 if past.next_known_version(0) <= version else 0
@@ -393,7 +410,13 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
         raise Stale("A fact of the source was just forgotten.")
     if point.hidden not in (None, _hidden(source.meta)):
         raise Stale("A message of the source was just hidden or withdrawn.")
+    if point.closed_forks != _has_closed(source.meta):
+        raise Stale("The source was just deleted or restored.")
     return source
+
+
+def _has_closed(meta: ContextMeta) -> bool:
+    return meta.status != ACTIVE and meta.ancestry.closed_forks
 
 
 def _hidden(meta: ContextMeta) -> tuple[Hiding | None, int]:

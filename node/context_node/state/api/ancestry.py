@@ -31,20 +31,39 @@ class Ancestor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seq: Count
 
 
+class Closure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An ancestor whose deletion has made a public fork private. `revision` is the one that the
+    ancestor had then."""
+
+    id: AncestorId
+    uid: Uid
+    revision: Annotated[int, Meta(ge=0, le=2**53)] = 0
+
+
 class Ancestry(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A context's place in its family of forks.
 
     - `uid` tells the context from others that have had its id. Unlike `incarnation`, it survives a
       restore.
     - `ancestors` has the contexts that it was forked from, the root first and its source last.
+    - `closed_by` has the deleted ancestors that have made this public fork private. It becomes
+      public again when all of them are restored, unless somebody has set its visibility.
+    - `closed_forks` is true for a deleted context whose deletion has closed its public forks.
     """
 
     uid: Uid = ""
     ancestors: Annotated[tuple[Ancestor, ...], Meta(max_length=ANCESTORS_MAX)] = ()
+    closed_by: tuple[Closure, ...] = ()
+    closed_forks: bool = False
 
     def root_id(self, own_id: str) -> str:
         """Return the id under which the forks of this context are indexed."""
         return self.ancestors[0].id if self.ancestors else own_id
+
+    def may_descend_from(self, root_id: str, ancestor_id: str) -> bool:
+        """Whether this fork has this root, and names this ancestor or had no room for it."""
+        ids = [each.id for each in self.ancestors]
+        return ids[:1] == [root_id] and (ancestor_id in ids or len(ids) >= ANCESTORS_MAX)
 
     def of_fork(self, own_id: str, seq: int) -> Ancestry:
         """Return the record for a fork of this context that ends at `seq`."""

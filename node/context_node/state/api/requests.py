@@ -291,9 +291,9 @@ class ListContexts(msgspec.Struct, frozen=True):
     cursor: str | None = None
     user: str | None = None
     """Its owner, or one of its members."""
-    root_id: str | UnsetType = UNSET
-    """Only the forks whose first ancestor has this id. Unset, it leaves the hash in a cursor as
-    0.6 computes it."""
+    ancestor: tuple[str, str] | UnsetType = UNSET
+    """Only the forks that may descend from a context, given as the id of its root and its own id.
+    Unset, it leaves the hash in a cursor as 0.6 computes it."""
 
 
 class PutPolicy(msgspec.Struct, frozen=True):

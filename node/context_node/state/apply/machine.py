@@ -13,6 +13,7 @@ The state machine guarantees that:
 
 from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import replace
 
 from context_node.state.api.errors import ApiError, Unavailable, Unprocessable, to_result
@@ -20,6 +21,12 @@ from context_node.state.api.results import CommandResult, Done, Put
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
 from context_node.state.apply.checks import check_active, check_basis, conflict
+from context_node.state.apply.closed_forks import (
+    add_task,
+    close_fork,
+    forget_closures,
+    sets_visibility,
+)
 from context_node.state.apply.erasures import erase
 from context_node.state.apply.files import apply_file_command
 from context_node.state.apply.loads import (
@@ -66,11 +73,13 @@ from context_node.state.shard.commands import (
     BeginRun,
     BeginWithdrawal,
     BranchWrite,
+    CloseFork,
     Command,
     Compare,
     ContextCommand,
     CopyPolicy,
     DeletePolicyCommand,
+    EndForkTasks,
     EndWithdrawals,
     EraseMessage,
     FailRun,
@@ -112,6 +121,7 @@ from context_node.state.shard.context import (
 from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.state.shard.ledger import NoteUsage, with_report
 from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows, restore_of
+from context_node.state.shard.members import VISIBILITY
 from context_node.state.shard.policies import (
     changed_configs,
     changed_metadata,
@@ -131,6 +141,7 @@ from context_node.state.shard.shard_state import (
     compaction_event,
 )
 from context_node.state.window.recalled_blocks import source_ids
+from context_windows.compaction import previous_rules
 from context_windows.window.preambles import NO_PREAMBLE
 from context_windows.window.window import Window
 
@@ -191,9 +202,14 @@ class Machine(ShardState):
             case PatchMessageMetadata():
                 return patch_message(self, command, found)
             case Tombstone():
-                return self._tombstone(command)
+                return self._tombstone(index, command)
             case Purge():
-                return self._purge(command)
+                return self._purge(index, command)
+            case CloseFork():
+                return Done(), close_fork(self, command)
+            case EndForkTasks():
+                for done in command.indexes:
+                    self.fork_tasks.pop(done, None)
             case EraseMessage():
                 return erase(self, command, found)
             case ShareContext():
@@ -305,8 +321,10 @@ class Machine(ShardState):
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
-        old = context.meta.metadata
+        old, was_deleted = context.meta.metadata, context.meta.status == TOMBSTONED
         event = self._configure(context, command)
+        if was_deleted and context.meta.ancestry.closed_forks:
+            add_task(self, index, context, None)
         if event is None and context.meta.metadata != old:
             event = Event("configured", context.id)
         result = Put(False, context.meta.version, context.meta.revision)
@@ -340,6 +358,9 @@ class Machine(ShardState):
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
         is_changed |= command.approvals not in (None, meta.approvals)
         is_changed |= command.gaps not in (None, meta.tree.omitted)
+        if sets_visibility(meta, command):
+            forget_closures(meta)
+            is_changed = True
         if not (is_changed or command.recounts or refilled):
             return None
         old, before = meta.config, messages_budget(meta)
@@ -405,7 +426,10 @@ class Machine(ShardState):
         metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
         event, old = None, meta.metadata
         set_metadata(meta, metadata, command.rules)
-        if meta.metadata != old:
+        is_set = bool(meta.ancestry.closed_by) and VISIBILITY in msgspec.json.decode(command.patch)
+        if is_set:
+            forget_closures(meta)
+        if is_set or meta.metadata != old:
             event = self.settle(context, command.rules, is_changed=False, must_compact=False)
             event = event or Event("configured", context.id)
         return Put(False, meta.version, meta.revision), event
@@ -422,17 +446,19 @@ class Machine(ShardState):
             self.reports = reports
             self.changes.add_charge(replace(command.charge, at_ms=self.clock_ms))
 
-    def _tombstone(self, command: Tombstone) -> CommandOutcome:
-        context = self.existing(command)
-        if context.meta.status == TOMBSTONED:
-            return Done(), None
-        context.meta.status = TOMBSTONED
-        context.meta.tombstoned_at_ms = self.clock_ms
-        context.meta.opened = []
-        self.touch(context)
-        return Done(), Event("tombstoned", context.id)
+    def _tombstone(self, index: int, command: Tombstone) -> CommandOutcome:
+        context, event = self.existing(command), None
+        if context.meta.status != TOMBSTONED:
+            context.meta.status = TOMBSTONED
+            context.meta.tombstoned_at_ms = self.clock_ms
+            context.meta.opened = []
+            self.touch(context)
+            event = Event("tombstoned", context.id)
+        if command.closed_prefix is not None:
+            add_task(self, index, context, command.closed_prefix)
+        return Done(), event
 
-    def _purge(self, command: Purge) -> CommandOutcome:
+    def _purge(self, index: int, command: Purge) -> CommandOutcome:
         context = self.existing(command, command.incarnation)
         if command.if_expired:
             if not self.retention.is_plausible(command.at_ms):
@@ -443,6 +469,11 @@ class Machine(ShardState):
             self.record_erasure(context, command.actor)
         if command.is_archived:
             self.erasures[context.id, context.meta.incarnation] = None
+        if command.closed_prefix is not None:
+            add_task(self, index, context, command.closed_prefix)
+        if not previous_rules.apply_to(command.rules.compaction_revision, up_to=6):
+            # The next context with this id needs another uid, even if the clock stands still.
+            self.clock_ms = max(self.clock_ms, context.meta.created_at_ms + 1)
         self.remove(context)
         return Done(), Event("purged", context.id)
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from context_node.state.api.ancestry import Ancestry
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, Ancestry, Closure
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
@@ -440,6 +440,10 @@ class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
     """A command that soft-deletes a context. The context can still be read, but no longer written
     to."""
 
+    closed_prefix: str | None = None
+    """From feature level 7 on: the owner's public forks whose ids begin with it become private.
+    None keeps them all."""
+
 
 class Purge(ContextWrite, frozen=True, tag="purge/1"):
     """A command that erases a context permanently.
@@ -455,6 +459,25 @@ class Purge(ContextWrite, frozen=True, tag="purge/1"):
     is_archived: bool = False
     """Whether the archive may have a copy of the context. If so, the shard keeps the context on a
     list of pending erasures until that copy is deleted too."""
+    closed_prefix: str | None = None
+    """As in `Tombstone`."""
+
+
+class CloseFork(ContextWrite, frozen=True, tag="close-fork/1"):
+    """A command that makes a public fork private because an ancestor was deleted, or undoes that.
+    It has no effect unless the fork has this `uid`."""
+
+    uid: str
+    closure: Closure
+    closes: bool
+
+
+class EndForkTasks(msgspec.Struct, frozen=True, array_like=True, tag="fork-tasks-end/1"):
+    """A command that marks the tasks for forks as finished, which the entries with these `indexes`
+    have left."""
+
+    at_ms: int
+    indexes: tuple[int, ...]
 
 
 class ResetTimes(ContextWrite, frozen=True, tag="reset-times/1"):
@@ -775,6 +798,7 @@ ContextCommand = (
     | ShareContext
     | WithdrawQuotes
     | WithholdMessages
+    | CloseFork
 )
 PreparedCommand = (
     AppendMessages
@@ -803,6 +827,7 @@ Command = (
     | ResetClock
     | BeginWithdrawal
     | EndWithdrawals
+    | EndForkTasks
     | NoteCall
     | NoteUsage
     | RestoreEvents
@@ -859,6 +884,8 @@ _ADDED_FIELDS: Final[Mapping[type, int]] = {
     SwitchBranch: 1,
     DeletePolicyCommand: 1,
     EraseMessage: 1,
+    Tombstone: 1,
+    Purge: 1,
 }
 """How many last fields each command has got since its release. Their default is None or False."""
 
@@ -902,7 +929,7 @@ NEWEST: Final = 7
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 
-SINCE: Final[Mapping[type, int]] = {}
+SINCE: Final[Mapping[type, int]] = {CloseFork: ANCESTRY_LEVEL, EndForkTasks: ANCESTRY_LEVEL}
 """Maps a command type to the version of the Raft command set that introduced it. Release 0.4
 knows the types that are not listed."""
 

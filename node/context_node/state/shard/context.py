@@ -1027,6 +1027,7 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
         + meta.history.size_bytes
         + meta.rows.file_bytes
         + sum([len(each.id) + len(each.uid) for each in meta.ancestry.ancestors])
+        + sum([len(each.id) + len(each.uid) for each in meta.ancestry.closed_by])
         + sum(map(len, (*settings, *filter(None, own.overridden))))
     )
 

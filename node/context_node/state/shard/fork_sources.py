@@ -1,12 +1,11 @@
-"""Describes a context as far as the search for its forks needs it."""
+"""Describes a context as far as the search for its forks needs it, also after its purge."""
 
 from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
-from context_node.state.api.ancestry import Ancestry
-from context_node.state.shard.audit import subject_hash
+from context_node.state.api.ancestry import Ancestry, Closure
 from context_node.state.shard.members import OWNER, user_id
 
 
@@ -16,20 +15,29 @@ class ForkSource(msgspec.Struct, frozen=True):
     id: str
     uid: str
     root_id: str
-    owner_hash: str
-    """Empty if it has no owner."""
+    owner: str | None
     created_at: str
     """As the API shows it. Only forks without a record of their ancestors need it."""
+
+
+class ForkTask(msgspec.Struct, frozen=True):
+    """The duty to close the public forks of a deleted context, or to reopen those of a restored
+    one. Its shard keeps it until all shards have done their part."""
+
+    source: ForkSource
+    revision: int
+    """The source's revision, which orders its deletions and restores."""
+    closes: bool
+    prefix: str = ""
+    """Only forks whose ids begin with it are changed."""
+
+    @property
+    def closure(self) -> Closure:
+        return Closure(self.source.id, self.source.uid, self.revision)
 
 
 def fork_source(
     context_id: str, ancestry: Ancestry, metadata: Mapping[str, Any], created_at: str
 ) -> ForkSource:
-    root_id = ancestry.root_id(context_id)
-    return ForkSource(context_id, ancestry.uid, root_id, owner_hash(metadata), created_at)
-
-
-def owner_hash(metadata: Mapping[str, Any]) -> str:
-    """Return a hash by which to compare owners, or "" for a context without one."""
-    owner = user_id(metadata.get(OWNER))
-    return "" if owner is None else subject_hash(owner)
+    root_id, owner = ancestry.root_id(context_id), user_id(metadata.get(OWNER))
+    return ForkSource(context_id, ancestry.uid, root_id, owner, created_at)

@@ -10,7 +10,7 @@ import msgspec
 
 from context_node.state.api.requests import ListContexts, ListOrder
 from context_node.state.shard import index_terms as terms
-from context_node.state.shard.context import STATUSES, ContextMeta, flags, problems, root_flag
+from context_node.state.shard.context import STATUSES, ContextMeta, problems, root_flag
 from context_node.state.shard.members import MEMBER, OWNER, role_of
 from context_node.state.shard.sharing import is_profile
 
@@ -54,7 +54,7 @@ class ListFilter:
             return False
         if self._request.turn and not (meta.turn and meta.turn.view.state in self._request.turn):
             return False
-        if self._request.root_id and root_flag(self._request.root_id) not in flags(meta):
+        if self._request.ancestor and not meta.ancestry.may_descend_from(*self._request.ancestor):
             return False
         wanted, user = self._request.metadata, self._request.user
         present = msgspec.json.decode(meta.metadata) if wanted or user else {}
@@ -86,7 +86,10 @@ class ListFilter:
     def _searches_without_turn(self) -> list[Search]:
         request, is_exact = self._request, True
         problem = [terms.problem_term(request.attention)] if request.attention else []
-        problem += [terms.problem_term(root_flag(request.root_id))] if request.root_id else []
+        if request.ancestor:
+            root_id, ancestor_id = request.ancestor
+            problem.append(terms.problem_term(root_flag(root_id)))
+            is_exact = ancestor_id == root_id
         if not (request.metadata or request.user):
             return [Search((*problem,), is_exact)]
         fields = [*problem]

@@ -6,6 +6,7 @@ from typing import Any, Final
 from context_node.state.api.views import Role
 
 OWNER, VISIBILITY = "user", "visibility"
+PUBLIC, PRIVATE = "public", "private"
 
 MEMBER: Final = "~member:"
 """Begins a field for each member, which is true. It is false after they have left, because their
@@ -30,7 +31,7 @@ def role_of(metadata: Mapping[str, Any], user: str) -> Role | None:
 
 
 def is_public(metadata: Mapping[str, Any]) -> bool:
-    return bool(metadata.get(VISIBILITY) == "public")
+    return bool(metadata.get(VISIBILITY) == PUBLIC)
 
 
 def with_owner(metadata: Mapping[str, Any], user: str) -> dict[str, Any]:

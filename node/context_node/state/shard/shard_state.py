@@ -31,6 +31,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.erasures import ERASED_DIGEST
 from context_node.state.shard.file_state import Upload
+from context_node.state.shard.fork_sources import ForkTask
 from context_node.state.shard.guessed_budgets import has_ollama_guess, is_budget_guessed
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.past_windows import rewrite_record
@@ -138,6 +139,9 @@ class ShardState:
         Each key is `(context id, incarnation)`. An id can be reused after deletion, and the
         incarnation number says which use is meant.
         """
+        self.fork_tasks: dict[int, ForkTask] = {}
+        """The deletions and restores that have not reached all forks yet, in the order of the log
+        indexes that are their keys."""
         self.quote_cleanups: dict[int, Withdrawal] = {}
         """Unfinished cleanup tasks, keyed by the Raft log index that created them.
 

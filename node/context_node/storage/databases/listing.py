@@ -34,6 +34,9 @@ _HAS_TERM: Final = (
     "EXISTS (SELECT 1 FROM listings AS other WHERE other.term=? AND other.status=c.status"
     " AND other.last_message_at=c.last_message_at AND other.id=c.id)"
 )
+_PRESENT: Final = (
+    "SELECT value FROM json_each(?) WHERE EXISTS (SELECT 1 FROM listings WHERE term=value)"
+)
 _LATEST: Final = 2**63 - 1
 
 Size = tuple[int, str, int, int]
@@ -91,6 +94,12 @@ class Listings:
         else:
             scans = self._by_other_order(wanted, terms)
         return [self._positions(scan, wanted, after, batch) for scan in scans]
+
+    def present(self, terms: Iterable[int]) -> set[int]:
+        """Return those of the terms that any stored context has."""
+        return {
+            term for (term,) in self._query(_PRESENT, (msgspec.json.encode([*terms]).decode(),))
+        }
 
     def _by_message(
         self,

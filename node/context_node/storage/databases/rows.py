@@ -23,6 +23,7 @@ from context_node.state.shard.context import (
     saved_tokens,
 )
 from context_node.state.shard.file_state import Upload
+from context_node.state.shard.fork_sources import ForkTask
 from context_node.state.shard.index_terms import index_terms
 from context_node.state.shard.loads import RestoreProgress
 from context_node.state.shard.policies import (
@@ -168,6 +169,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     withdrawn_index: int = 0
     reports: bytes = b""
     withdrawn_indexes: dict[int, int] = {}
+    fork_tasks: dict[int, ForkTask] = {}
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -201,6 +203,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         withdrawn_index=machine.cleanup_index,
         reports=machine.reports,
         withdrawn_indexes=machine.cleanup_indexes,
+        fork_tasks=machine.fork_tasks,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode_machine(record))
 
@@ -287,6 +290,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     machine.quote_cleanups, machine.cleanup_index = kept.withdrawals, kept.withdrawn_index
     machine.reports, machine.cleanup_indexes = kept.reports, kept.withdrawn_indexes
+    machine.fork_tasks = kept.fork_tasks
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)
