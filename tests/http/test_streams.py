@@ -162,8 +162,9 @@ async def test_a_delete_sends_an_event_and_a_purge_ends_the_stream() -> None:
             assert (await next_event(response))["event"] == "tombstoned"
             await api.call("DELETE", "/v1/contexts/c1?purge=true")
             assert (await received(socket))["event"] == "purged"
-            assert (await socket.receive()).type is aiohttp.WSMsgType.CLOSE
-            assert (socket.close_code, (await next_event(response))["event"]) == (1000, "purged")
+            # Not `close_code`, which is 1006 if the node has hung up before the client's echo.
+            assert (await socket.receive())[:2] == (aiohttp.WSMsgType.CLOSE, 1000)
+            assert (await next_event(response))["event"] == "purged"
             assert (await next_event(response))["event"] == "closing"
             assert await response.content.read() == b""
         await until(

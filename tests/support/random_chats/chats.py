@@ -57,6 +57,10 @@ class Site(Protocol):
     async def wait_s(self, seconds: int) -> None:
         """Let the nodes' clocks advance. Only a site without faults needs this."""
 
+    async def peek(self, id: str) -> Any:
+        """Return a context's description. This draws no random number, so it shifts no seed. Only
+        a site without faults needs this."""
+
 
 @dataclass
 class References:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from support.random_chats.rules import require
-from support.random_chats.snapshots import Message, Snapshot, of_kind, words_of
+from support.random_chats.snapshots import Json, Message, Snapshot, of_kind, words_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,9 +12,15 @@ class Origin:
     """How a chat came about."""
 
     source: str | None
-    """The chat that it was forked from."""
+    """Its nearest ancestor that has not been purged."""
     owner: str | None
     is_public: bool = False
+    """Whether it was made as a shared copy."""
+    closed_by: frozenset[str] = frozenset()
+    """The deleted chats that keep a shared copy private, and `PURGED` if one is gone for good."""
+
+
+PURGED = "a purged chat"
 
 
 def reached_from(id: str, origins: Mapping[str, Origin]) -> Iterator[str]:
@@ -25,6 +31,34 @@ def reached_from(id: str, origins: Mapping[str, Origin]) -> Iterator[str]:
             if origin.owner is not None or origin.is_public:
                 yield fork
             yield from reached_from(fork, origins)
+
+
+def after_deletion(id: str, origins: Mapping[str, Origin], closer: str) -> dict[str, Origin]:
+    """Return the origins after a chat's deletion, which closes its owner's shared copies."""
+    closed = {fork: origins[fork] for fork in reached_from(id, origins) if origins[fork].is_public}
+    changed = {fork: replace(at, closed_by=at.closed_by | {closer}) for fork, at in closed.items()}
+    return {**origins, **changed}
+
+
+def after_restore(id: str, origins: Mapping[str, Origin]) -> dict[str, Origin]:
+    return {fork: replace(at, closed_by=at.closed_by - {id}) for fork, at in origins.items()}
+
+
+def after_purge(id: str, origins: Mapping[str, Origin]) -> dict[str, Origin]:
+    """The purged chat leaves, and its forks stay those of its source."""
+    return {
+        fork: replace(at, source=origins[id].source) if at.source == id else at
+        for fork, at in after_deletion(id, origins, PURGED).items()
+        if fork != id
+    }
+
+
+def check_visibility(id: str, origin: Origin, view: Json) -> None:
+    """A shared copy is public unless a deletion has closed it, and no other chat ever is."""
+    is_public = view["metadata"].get("visibility") == "public"
+    state = "public" if is_public else "private"
+    sentence = f"the fork {id} is {state}, and closed by {sorted(origin.closed_by)}"
+    require(is_public == (origin.is_public and not origin.closed_by), "COPY", sentence)
 
 
 def check_fork(source: Snapshot, seq: int, fork: Snapshot) -> None:

@@ -5,9 +5,13 @@ from typing import TYPE_CHECKING
 
 from support.random_chats.copy_reference import (
     Origin,
+    after_deletion,
+    after_purge,
+    after_restore,
     check_copy,
     check_fork,
     check_untouched,
+    check_visibility,
     reached_from,
 )
 from support.random_chats.rules import require
@@ -133,12 +137,14 @@ class Lives:
         chat = self._chat
         chat.reference.round.interrupts = True
         await chat.request("delete", chat.people.owner, "DELETE", "")
+        await self._check_links(after_deletion(chat.id, self._origins, chat.id))
 
     async def restore(self) -> None:
         chat = self._chat
         view = await chat.call("GET", "")
         path = f"?incarnation={view['incarnation']}" if chat.people.owner else ""
         await chat.request("restore", chat.people.owner, "PUT", path, {})
+        await self._check_links(after_restore(chat.id, self._origins))
 
     async def purge(self) -> None:
         """The same people go on under the same id, while the workers of the old chat are alive."""
@@ -149,12 +155,16 @@ class Lives:
         chat.reference.round.purges = True
         await chat.call("DELETE", "?purge=true", None, "context_not_found")
         await self._check_gone([chat.id])
-        self._origins = {
-            id: at if at.source != chat.id else Origin(None, at.owner, at.is_public)
-            for id, at in self._origins.items()
-        }
+        await self._check_links(after_purge(chat.id, self._origins))
         self._origins[chat.id] = Origin(None, chat.people.owner)
         chat.people.forget()
+
+    async def _check_links(self, origins: dict[str, Origin]) -> None:
+        """Adopt the origins after a deletion or a restore, and check the other chats."""
+        chat, self._origins = self._chat, origins
+        # Among faults, a request may still be on its way, or a shard may be down.
+        for id in () if chat.site.has_faults else sorted(origins.keys() - {chat.id}):
+            check_visibility(id, origins[id], await chat.site.peek(id))
 
     # --- the erasure of people ----------------------------------------------------------------
 
@@ -210,6 +220,8 @@ class Lives:
         await chat.site.wait_s(4)
         chat.reference.round.purges = True
         await self._check_gone([chat.id])
+        await chat.site.tick()  # No request waits for the links of an expired chat.
+        await self._check_links(after_purge(chat.id, self._origins))
 
     async def _check_gone(self, ids: Collection[str]) -> None:
         chat = self._chat

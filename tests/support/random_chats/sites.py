@@ -78,6 +78,9 @@ class OneNode:
             await self._node.flush_all()
             await self._node.node.expiry.round()
 
+    async def peek(self, id: str) -> Any:
+        return (await self._http.send("GET", f"/v1/contexts/{id}", None, None))[1]
+
     async def disturb(self) -> None:
         if (dice := self._random.random()) < 0.01:
             await self._node.restart(hard=True)
