@@ -13,7 +13,7 @@ from context_node.state.api.marks import Marks
 from context_node.state.api.turns import Decision, ToolCall
 from context_node.state.shard.turns import Question
 from context_windows.formats.senders import Sender
-from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.new_messages import NewMessage, StepOf
 from support.turn_rules.values import (
     B,
     asked,
@@ -94,7 +94,7 @@ def test_new_marks_replace_the_old_ones_and_leave_the_apps_metadata() -> None:
 
     of_turn = {"turn": "A", "joined": "B", "regenerate": "again"}
     assert draft.metadata == {"topic": "weather", **of_turn, "unfinished": True, "lease": "token"}
-    assert (draft.open, marks.marks_in(draft.metadata)) == (True, of_turn)
+    assert (draft.open, draft.step_of) == (True, StepOf(**of_turn))
     assert marks.marks_of(turn()) == {"turn": "A"}
 
 

@@ -19,7 +19,7 @@ from context_node.state.shard.erasures import Erasure
 from context_node.state.shard.hiding import Hidden, Hiding
 from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.turns import ASKED_MAX, LOST_TOKENS_MAX, Caller, Trial, Turn
-from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.new_messages import NewMessage, StepOf
 from support.turn_rules.values import (
     A,
     B,
@@ -171,7 +171,7 @@ def test_a_save_keeps_the_draft_and_a_finished_step_reserves_the_next() -> None:
 
     assert (saved.keeps_draft, saved.new_draft, saved.messages[1].metadata) == (True, None, marks)
     assert (len(finished.messages), finished.keeps_draft) == (1, False)
-    assert finished.new_draft == replace(ui(), metadata=marks)
+    assert finished.new_draft == replace(ui(), metadata=marks, step_of=StepOf("A"))
     assert next_step(turn(), [empty], Change()).keeps_draft
 
 

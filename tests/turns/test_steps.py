@@ -17,7 +17,7 @@ from context_node.state.api.errors import Unprocessable
 from context_node.state.api.marks import CAUSE, ERROR, Marks
 from context_node.state.api.turns import ToolCall
 from context_node.state.shard.turns import WAITING_MAX, Caller, Turn
-from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.new_messages import NewMessage, StepOf
 from support.turn_rules.values import A, B, C, calling, result, tool, turn, ui
 
 SHOP = Caller("shop", b"{}")
@@ -67,7 +67,8 @@ def test_the_messages_before_a_draft_are_final() -> None:
 
 def test_a_result_is_stored_while_another_call_is_open() -> None:
     step = next_step(turn(calls=("a", "b")), [result("a")], Change())
-    assert (step.messages, step.new_draft) == ([replace(result("a"), metadata={"turn": "A"})], None)
+    marked = replace(result("a"), metadata={"turn": "A"}, step_of=StepOf("A"))
+    assert (step.messages, step.new_draft) == ([marked], None)
 
 
 def test_h11_a_cut_response_starts_none_of_the_calls_that_its_writer_names() -> None:

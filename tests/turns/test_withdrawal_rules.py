@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from context_node.service.answers.content import calls
 from context_node.service.answers.withdrawals import call_copies, withdrawal_rules
@@ -29,7 +30,7 @@ from support.turn_rules.values import (
 def test_a_question_is_rejected_if_it_is_named_unless_the_request_says_otherwise() -> None:
     def takes(with_question: bool | None) -> list[bool]:
         how = Withdrawing("No.", with_question)
-        return [withdrawal_rules.takes_question(how, seq, asked(1)) for seq in (1, 2)]
+        return [withdrawal_rules.takes_question(how, named) for named in (asked(1), said(2))]
 
     assert [*map(takes, (None, True, False))] == [[True, False], [True, True], [False, False]]
 
@@ -109,8 +110,8 @@ def test_the_model_hears_of_a_withdrawn_answer_that_has_calls_or_leaves_a_questi
 
 def test_the_calls_of_a_cleared_answer_do_not_come_back() -> None:
     answer = [said(2), said(3), said(4)]
-    hidings = [Hiding(cleared=(Hidden(1, seq, 1),)) for seq in (3, 4, 5)]
-    assert [call_copies.is_cleared(answer, hiding) for hiding in hidings] == [False, True, True]
+    hidings = [Hiding(cleared=(Hidden(1, seq, 1),)) for seq in (1, 3, 4)]
+    assert [seqs(call_copies.uncleared(answer, each)) for each in hidings] == [[2, 3, 4], [4], []]
 
 
 def test_h11_the_copies_have_each_call_with_a_result_and_no_words() -> None:
@@ -121,7 +122,10 @@ def test_h11_the_copies_have_each_call_with_a_result_and_no_words() -> None:
         said(4),
     ]
 
-    copies = call_copies.without_words(answer, lambda name: f"{name}~copy")
+    def copy(message: Any) -> NewMessage:
+        return replace(message.as_new(), id=f"{message.name}~copy", hidden=True)
+
+    copies = call_copies.without_words(answer, [], copy)
 
     metadata = {"audience": "model", "kept": True}
     assert copies == [
@@ -130,7 +134,10 @@ def test_h11_the_copies_have_each_call_with_a_result_and_no_words() -> None:
         NewMessage("tool", calls.result_for("b", "unknown").parts, metadata),
     ]
     note = NewMessage("system", [text(call_copies.NOTE)], {"kept": True}, id="withdrawn-2")
-    assert call_copies.note(call_copies.note_id(answer)) == note
+    assert call_copies.note(call_copies.note_id(answer), 0) == note
+    # Another attempt at the answer has brought the first call already.
+    rest = call_copies.without_words(answer, [stored(7, "assistant", call_part("a"))], copy)
+    assert [each.parts for each in rest] == [[call_part("b")], copies[-1].parts]
 
 
 @pytest.mark.parametrize(

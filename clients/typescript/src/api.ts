@@ -339,6 +339,9 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             inserted_at?: string;
+            step_of?: components["schemas"]["StepOf"];
+            /** @description The seq of the message that it was copied from, and is erased with. */
+            copy_of?: number;
         };
         /**
          * Part
@@ -362,6 +365,18 @@ export interface components {
             cache_write_tokens: number;
             reasoning_tokens: number;
             model: string;
+        };
+        /**
+         * StepOf
+         * @description Names the answer that a turn has written a message for. It outlives the message's erasure,
+         *     and no change of the metadata reaches it.
+         */
+        StepOf: {
+            turn: string;
+            joined?: string | null;
+            regenerate?: string | null;
+            /** @default false */
+            kept: boolean;
         };
         /**
          * Problem
@@ -738,6 +753,9 @@ export interface components {
             erased?: boolean;
             /** @description The message is hidden from the model, or cleared. */
             hidden?: boolean;
+            step_of?: components["schemas"]["StepOf"];
+            /** @description The seq of the message that it was copied from, and is erased with. */
+            copy_of?: number;
             /** @description True if the message is still being generated and includes text that has not been saved yet. This field appears only in event streams. */
             live?: boolean;
         };
@@ -1238,6 +1256,7 @@ export type WindowResponse = components['schemas']['WindowResponse'];
 export type WindowItem = components['schemas']['WindowItem'];
 export type Part = components['schemas']['Part'];
 export type MessageUsage = components['schemas']['MessageUsage'];
+export type StepOf = components['schemas']['StepOf'];
 export type Problem = components['schemas']['Problem'];
 export type AuditResponse = components['schemas']['AuditResponse'];
 export type AuditEventResponse = components['schemas']['AuditEventResponse'];

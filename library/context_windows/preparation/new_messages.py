@@ -43,6 +43,22 @@ Part = Mapping[str, Any]
 """One element of a message's content: a JSON object with a string `type`, kept exactly as
 received."""
 
+_Name = Annotated[str, Meta(max_length=1_000)]
+
+
+class StepOf(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """Names the answer that a turn has written a message for. It outlives the message's erasure,
+    and no change of the metadata reaches it."""
+
+    turn: _Name
+    """The id of the first question that the message answers."""
+    joined: _Name | None = None
+    """The id of the last question that it answers, if there are several."""
+    regenerate: _Name | None = None
+    """The caller's name for a regenerated answer."""
+    kept: bool = False
+    """Whether the message only repeats the calls of that answer, which was withdrawn."""
+
 
 class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """A validated message that is about to be appended. Its tokens have not been counted yet."""
@@ -91,6 +107,10 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     files, so that a client cannot forge one. Empty if the message has no such files."""
     hidden: bool = False
     """Whether the message is kept only in the history, and not sent to the model."""
+    step_of: StepOf | None = None
+    """The answer that the message is a part of, if a turn has written it."""
+    copy_of: int = 0
+    """The seq of the earlier message of the same context that it was copied from, or 0."""
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -141,6 +161,11 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     cleared: bool | None = None
     """Ignored in an append. An export sets this field on the messages that are `hidden` only
     because the context was cleared."""
+    step_of: StepOf | None = None
+    """The answer that the message is a part of. Pass it back as a read returned it."""
+    copy_of: Annotated[int, Meta(ge=1, le=SEQ_MAX)] | None = None
+    """The seq of the message that it was copied from, and is erased with. Pass it back as a read
+    returned it. It is ignored if the message gets another `seq` than it had."""
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})
@@ -244,6 +269,8 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
         seq=body.seq,
         parent=body.parent,
         hidden=body.hidden is True or role not in SENT_ROLES,
+        step_of=body.step_of,
+        copy_of=body.copy_of or 0,
     )
 
 

@@ -4,6 +4,7 @@ This is the form that is written to the Raft log. The node that proposes an appe
 preparation, so replicas can apply it without a tokenizer and without parsing the message.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from operator import attrgetter
@@ -25,6 +26,11 @@ from context_windows.messages.parts import (
 )
 from context_windows.preparation.new_messages import NewMessage, Part
 from context_windows.window.items import MESSAGE_OVERHEAD_TOKENS, FileRef
+
+COPY_OF = b'"copy_of":%d,'
+"""The first of a copy's `fields`, where a replica finds it without parsing the message."""
+_COPY_OF = re.compile(rb'"copy_of":(\d+),')
+_STORED_COPY = re.compile(rb'{(?:"(?:seq|revision|parent)":\d+,)*"copy_of":')
 
 _part_type = attrgetter("type")
 
@@ -63,6 +69,12 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The stored messages that this one was made from, as a history tool's result is. Each is
     `(context id, seq)`, with an empty id for its own context. None if they were not looked for."""
 
+    @property
+    def copy_of(self) -> int:
+        """See `NewMessage.copy_of`."""
+        found = _COPY_OF.match(self.fields)
+        return 0 if found is None else int(found[1])
+
     def stays_open(self) -> bool:
         """Whether an append with the same id may replace this message while it is the newest: it is
         marked `open`, or it has a tool part that is still waiting for its result."""
@@ -74,6 +86,11 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
             if part.kind == CALL_AND_RESULT and not part.ended:
                 return True
         return False
+
+
+def names_origin(body: bytes) -> bool:
+    """Whether the JSON of a stored message has `copy_of`."""
+    return _STORED_COPY.match(body) is not None
 
 
 def prepare_message(
@@ -128,9 +145,12 @@ def prepare_message(
     if message.window_version is not None:
         # Not part of the digest: a retry may have read the window again.
         content += b',"window_version":%d' % message.window_version
+    if message.step_of is not None:
+        content += b',"step_of":%b' % encode_json(message.step_of)
+    origin_field = COPY_OF % message.copy_of if message.copy_of else b""
     return PreparedMessage(
         message.role,
-        b'%b%b,"token_count":%d' % (id_field, content, tokens),
+        b'%b%b%b,"token_count":%d' % (origin_field, id_field, content, tokens),
         tokens,
         infos,
         digest,

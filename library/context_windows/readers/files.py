@@ -728,6 +728,7 @@ def _renumbered(
     if any(old != new for old, new in seqs.items()):
         notes["Conversations whose messages have other seqs than in the file"] += 1
     new = [_as_new(message, seq, seqs) for seq, message in enumerate(messages, 1)]
+    _renumber_origins(new, seqs)
     for given, message in zip(messages, new, strict=True):
         # An earlier release has accepted any role, so its exports may have one that no model knows.
         if "seq" in given and (role := message.get("role", "user")) not in SENT_ROLES:
@@ -735,6 +736,17 @@ def _renumbered(
             message["hidden"] = True
             message.pop("cleared", None)
     return new, seqs
+
+
+def _renumber_origins(messages: list[dict[str, Any]], seqs: dict[int, int]) -> None:
+    """Give each `copy_of` its new number. If the file lacks an origin, the first of its copies
+    takes its place."""
+    known = dict(seqs)
+    for seq, message in enumerate(messages, 1):
+        if type(origin := message.get("copy_of")) is int:
+            message["copy_of"] = known.setdefault(origin, seq)
+            if message["copy_of"] == seq:
+                del message["copy_of"]
 
 
 def _pop_head_seq(fields: dict[str, Any], seqs: dict[int, int], seq_max: int) -> int | None:

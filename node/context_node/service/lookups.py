@@ -5,7 +5,6 @@ import asyncio
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import count
 from typing import Any
 
 import msgspec
@@ -38,6 +37,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.guessed_budgets import has_ollama_guess
 from context_node.state.shard.members import members_of
+from context_node.state.shard.origins import COPY
 from context_node.state.shard.policies import Policy, followed_config, strategy_for
 from context_node.state.shard.shard_state import ShardState, not_found
 from context_windows.compaction.plan import Plan, resolve_ratios
@@ -47,13 +47,8 @@ from context_windows.models.catalog import model_profile
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble
 
-COPY = "~copy~"
-"""Separates a message's id from the number of its copy."""
 EDIT = "~edit~"
 """Separates the id that a page has given a question from the seq of its edited version."""
-
-COPY_GAP_MAX = 16
-"""How many copies in a row a fork may lack. It has only those on one branch of its source."""
 
 LOCAL_WAIT_S = 2.0
 """How many seconds a read waits for this node's replica to catch up, when the client asks for newer
@@ -159,30 +154,6 @@ async def stored_replica(shards: ShardDirectory, shard: int) -> Replica:
     return replica
 
 
-def find_copies(replica: Replica, context: Context, id: str) -> list[int]:
-    """Return the seqs of a message and of all its copies, given the id of any of them.
-
-    A regeneration copies the messages behind the old answer to its new branch. An id names only one
-    message, so a copy's id is `ID~copy~1`, `ID~copy~2` and so on. A message without an id is
-    `seq-SEQ` here.
-    """
-    original = id.partition(COPY)[0]
-    seqs = []
-    if (row := id_rows(context, [original], replica.store).get(original)) is not None:
-        seqs.append(row.seq)
-    elif seq := seq_named_by(original):
-        seqs.append(seq)
-    gap_max = COPY_GAP_MAX if context.meta.history.copied_seq else 0
-    number = found = 0
-    while number <= found + gap_max:
-        number += 1
-        copy = f"{original}{COPY}{number}"
-        if (row := id_rows(context, [copy], replica.store).get(copy)) is not None:
-            seqs.append(row.seq)
-            found = number
-    return seqs
-
-
 def seq_named_by(id: str) -> int:
     """Return the seq in an id of the form `seq-SEQ`, or 0 for any other."""
     named = re.fullmatch(r"seq-([1-9][0-9]{0,14})", id)
@@ -192,12 +163,6 @@ def seq_named_by(id: str) -> int:
 def shown_id(id: str) -> str:
     """Return the id by which a page knows a message, and all its copies and edited versions."""
     return id.partition(COPY)[0].partition(EDIT)[0]
-
-
-def next_copy_id(replica: Replica, context: Context, id: str) -> str:
-    """Return the id for another copy of a message. See `find_copies`."""
-    ids = (f"{id.partition(COPY)[0]}{COPY}{number}" for number in count(1))
-    return next(each for each in ids if not id_rows(context, [each], replica.store))
 
 
 def find_seq(replica: Replica, context: Context, name: MessageName, *, lowest: int = 1) -> int:

@@ -239,7 +239,9 @@ class Service:
         self.takeovers = Takeovers(
             **common, log=turn_log, histories=histories, answers=self.answers
         )
-        self.withdrawn_answers = WithdrawnAnswers(**common, log=turn_log)
+        self.withdrawn_answers = WithdrawnAnswers(
+            **common, log=turn_log, descendants=self.descendants, tenants=self.tenants
+        )
         self.stops: Stops = Stops(turn_log, shards)
         ended = EndedTurns(turn_log, histories)
         refusals = Refusals(turn_log, settings, now_ms)

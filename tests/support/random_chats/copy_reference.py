@@ -93,6 +93,28 @@ def check_copy(source: tuple[Snapshot, Snapshot], copy: tuple[Snapshot, Snapshot
         require(is_copied or is_blank or is_repeated, "COPY", sentence)
 
 
+def check_records(old: Snapshot, new: Snapshot) -> None:
+    """A step names its answer and a copy its origin, and an erasure changes neither."""
+    origins: dict[str, int] = {}
+    for message in new.messages:
+        step_of, origin = message.stored.get("step_of", {}), message.stored.get("copy_of")
+        if message.turn:
+            named = step_of.get("turn"), step_of.get("joined"), step_of.get("regenerate")
+            marks = message.turn, message.joined, message.regeneration
+            require(named == marks, "RECORD", f"{message.seq} names the answer {named}")
+        # A worker may send a result again, and then it is no copy that the node has made.
+        for word in of_kind(message.words, "qacns"):
+            first = origins.setdefault(word, origin or message.seq)
+            sentence = f"{message.seq} has {word} of {first}, but names the origin {origin}"
+            require(first == (origin or message.seq), "RECORD", sentence)
+    for before, after in zip(old.messages, new.messages, strict=False):
+        if after.is_erased and not before.is_unfinished:
+            lost = [
+                at for at in ("step_of", "copy_of") if at in before.stored.keys() - after.stored
+            ]
+            require(not lost, "RECORD", f"the tombstone {after.seq} has lost its {lost}")
+
+
 def check_untouched(old: Snapshot, new: Snapshot, about: str) -> None:
     """Nothing travels to a fork's source, or to the chats of others."""
     require(new.view, "COPY", f"{about} is gone")

@@ -22,39 +22,6 @@ class Fault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "withdrawing a reply of the staff takes the answer before it": Fault(
-        14, r"(UNRELATED|OTHERS|NAMED): .*withdraw of the staff's reply"
-    ),
-    "a withdrawal takes a tombstone for the end of an answer": Fault(
-        None, r"(UNRELATED|OTHERS|NAMED): .*withdraw.* in a chat with tombstones"
-    ),
-    "a withdrawn answer stays in the owner's forks": Fault(
-        67, r"COPY: the withdrawn .* stay in a fork"
-    ),
-    "what is withdrawn stays in its copies on other branches": Fault(
-        67,
-        r"RETURNED: .* stay on another branch"
-        r"|NAMED: .*withdraw of the question (\d+) has left \[\1\]",
-    ),
-    "a retry goes on with a withdrawn answer": Fault(14, r"RETURNED: .* goes on with a withdrawn"),
-    "the calls of a withdrawn answer are kept twice": Fault(
-        None, r"ONCE: .* has \['z[cr].* twice", lambda windows: windows.has_kept
-    ),
-    "a withdrawn answer that has got a late result cannot be asked again": Fault(
-        71, r"STATUS: .* 'idempotency_conflict'.*'withdrawn-"
-    ),
-    "a withdrawal fails if a step is erased meanwhile": Fault(
-        None, r"STATUS: .*'withdraw'.* was erased, and takes no metadata"
-    ),
-    "a withdrawal brings back the cleared beginning of an answer": Fault(
-        None, r"RETURNED: .* has the cleared beginning of an answer"
-    ),
-    "an answer is not found if a question that it has read is hidden": Fault(
-        46, r"ENDING: .* follows the ending .* and a hidden question"
-    ),
-    "erasing an attempt leaves its text in the next": Fault(
-        71, r"ERASED: .* erase of the step \d+ has left .* in \['the step"
-    ),
     "a model reads somebody else's later question that was stopped": Fault(
         96, r"SENDER: .* has the stopped .* of somebody else"
     ),
@@ -63,14 +30,6 @@ KNOWN_FAULTS = {
     ),
     "erasing a member leaves the answer to a question that was erased before": Fault(
         9, r"(NAMED: .*erase member has left|COPY: an erased member's) .* with tombstones"
-    ),
-    "erasing a member takes the calls of somebody else's withdrawn answer": Fault(
-        91,
-        r"(UNRELATED|OTHERS): .*(erase member erased the|erasure of a member took)",
-        lambda windows: windows.has_kept,
-    ),
-    "a late result does not reach the calls of a withdrawn answer": Fault(
-        None, r"KEPT: .* lacks zr"
     ),
     "a result that is sent again after a turn was given up is stored twice": Fault(
         None, r"ONCE: zr\d+x is on a branch twice"
@@ -86,9 +45,6 @@ KNOWN_FAULTS = {
     ),
     "a question that another answer has passed stands in the wrong place": Fault(
         57, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
-    ),
-    "a step moves before its question, to the calls of a withdrawn answer": Fault(
-        77, r"WINDOW: .* has z[acr]\d+x before", lambda windows: windows.has_kept
     ),
 }
 

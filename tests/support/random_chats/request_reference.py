@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from copy import copy
 from typing import Literal, NamedTuple
 
+from support.random_chats.copy_reference import check_records
 from support.random_chats.rounds import Question, Request, Round
 from support.random_chats.rules import require
 from support.random_chats.snapshots import (
@@ -60,6 +61,7 @@ class RequestReference:
             require(causes, "OTHERS" if is_foreign else "UNRELATED", sentence)
         self._check_members(old, new, done)
         self._check_senders(old, new)
+        check_records(old, new)
         for writer in sent.begun:
             own = new.messages[writer.first_seq - 1]
             is_retry = any(at.is_withdrawn and _is_same_answer(at, own) for at in old.messages)
@@ -145,7 +147,8 @@ class RequestReference:
                 return is_own or self._answers(message, named.question, new)
             if message.question:
                 return request.body.get("question") and self._answers(named, message.question, new)
-            return message.seq == named.seq or _is_step_of(message, named, new)
+            is_copy = not message.is_kept and self._is_copy(message, named)
+            return is_copy or _is_step_of(message, named, new)
         if (writer := request.writer) is None or not (extent := request.body.get("withdraw")):
             return False
         own = self._known.get(writer.seq)

@@ -74,15 +74,17 @@ class WindowReference:
         left = sorted(withdrawn & words_of(shown))
         require(not left, "RETURNED", f"the withdrawn {left} stay on another branch")
         self.appended.update(sent.appended)
+        for request in sent.requests:
+            if isinstance(message := request.body.get("message"), dict) and message.get("pinned"):
+                self.sent_pinned.update(words_in(message["content"]))
         pinned = words_of(at for at in old.page if at.seq in self.pinned)
         for each in new.messages[len(old.messages) :]:
             # A copy keeps the pin of the message that it replaces on the page.
             is_copy = bool(each.words) and pinned.issuperset(each.words)
-            if is_copy or (each.stored.get("pinned") and not old.seqs_of(each.words[0])):
+            is_sent_so = any(not old.seqs_of(at) for at in each.words if at in self.sent_pinned)
+            if is_copy or is_sent_so:
                 self.pinned.add(each.seq)
         for request in sent.requests:
-            if isinstance(message := request.body.get("message"), dict) and message.get("pinned"):
-                self.sent_pinned.update(words_in(message["content"]))
             self.is_lowered |= request.kind == "write" and "token_budget" in request.told
             if request.kind == "pin":
                 self.pinned.add(request.seq)

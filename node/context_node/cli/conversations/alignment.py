@@ -76,6 +76,8 @@ def align(
         changed = {name: value for name, value in message.items() if name != "parent"}
         if message.get("id") in ids - {None}:  # The app has changed the row itself.
             changed["id"] = f"{message['id']}{_REPLACED}{seq}"
+        if 0 < message.get("copy_of", 0) <= number:
+            changed["copy_of"] = seqs[message["copy_of"]]
         new.append(changed if parent == seq - 1 else {**changed, "parent": parent})
         seqs.append(seq)
     first = next(

@@ -5,6 +5,7 @@ import msgspec
 from context_node.http.calls import Call
 from context_node.service.answers.content import senders
 from context_node.service.answers.content.messages import Stored
+from context_node.service.appends.appends import without_records
 from context_node.state.api.errors import MessageNotFound, NotYours
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.shard.turns import WAITING_MAX
@@ -24,6 +25,8 @@ async def as_user(call: Call, context_id: str, append: Append) -> Append:
         await require_own(call, context_id, append.replaces)
     user = sender_id(call)
     messages = [senders.signed(at, user) if at.role == "user" else at for at in append.messages]
+    # Otherwise a user could erase any message, by erasing one of their own that claims to copy it.
+    messages = [without_records(each) for each in messages]
     # The check has found the context. If it is gone by now, it must stay so.
     return msgspec.structs.replace(append, messages=messages, create=False)
 

@@ -31,6 +31,7 @@ from context_node.service.answers.beginning import browser
 from context_node.service.answers.content.messages import has_content
 from context_node.service.answers.entries.passages import sources
 from context_node.service.answers.writing.replies import TurnStep
+from context_node.service.appends.appends import without_records
 from context_node.service.pages.answer_reads import FIRST_SEQ, chunks_so_far, position_after
 from context_node.service.pages.shown_ids import last_shown, shown_seq
 from context_node.state.api.errors import (
@@ -138,6 +139,7 @@ async def _write_turn(
     messages = await upload.read_messages(
         body.messages or (), query.format, "messages", ids_may_repeat=True
     )
+    messages = [without_records(each) for each in messages]  # The turn writes its own.
     if body.open and messages:
         messages[-1] = replace(messages[-1], open=True)
     if body.more and (body.ending or body.pause):
@@ -321,9 +323,10 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         raise InvalidRequest("Give either parent or replaces, not both.", field="replaces")
     messages, answer = [], None
     if body.message is not UNSET:
-        messages = [_checked_question(upload.read_message(body.message, query.format, "message"))]
+        question = _checked_question(upload.read_message(body.message, query.format, "message"))
+        messages = [without_records(question)]
     if body.answer is not UNSET:
-        answer = upload.read_message(body.answer, query.format, "answer")
+        answer = without_records(upload.read_message(body.answer, query.format, "answer"))
         if answer.role != "assistant" or answer.id is None:
             raise InvalidRequest("answer needs the role assistant, and an id.", field="answer")
     append = replace(

@@ -35,6 +35,7 @@ from context_node.state.api.views import (
 from context_node.state.shard.audit import Cause
 from context_windows.formats.omissions import OmissionCode
 from context_windows.preparation.fields import JsonObject, Parent, Parts
+from context_windows.preparation.new_messages import StepOf
 
 
 class MessageUsage(UsageSum, frozen=True):
@@ -247,6 +248,9 @@ class ContextsResponse(msgspec.Struct, frozen=True):
 
 
 Hidden = Annotated[bool, Meta(description="The message is hidden from the model, or cleared.")]
+CopyOf = Annotated[
+    int, Meta(description="The seq of the message that it was copied from, and is erased with.")
+]
 Erased = Annotated[bool, Meta(description="The message was erased, and has no content.")]
 
 
@@ -269,6 +273,8 @@ class Message(msgspec.Struct, frozen=True):
     usage: MessageUsage | UnsetType = UNSET
     erased: Erased | UnsetType = UNSET
     hidden: Hidden | UnsetType = UNSET
+    step_of: StepOf | UnsetType = UNSET
+    copy_of: CopyOf | UnsetType = UNSET
     live: bool | UnsetType = UNSET
     """True if the message is still being generated and includes text that has not been saved yet.
     This field appears only in event streams."""
@@ -384,6 +390,8 @@ class WindowItem(msgspec.Struct, frozen=True):
     revision: Revision | UnsetType = UNSET
     id: str | UnsetType = UNSET
     inserted_at: Timestamp | UnsetType = UNSET
+    step_of: StepOf | UnsetType = UNSET
+    copy_of: CopyOf | UnsetType = UNSET
 
 
 class WindowResponse(WindowMetadata, frozen=True, kw_only=True):

@@ -281,6 +281,8 @@ def _meta_problem(meta: ContextMeta) -> str:
         return "its open messages are out of range"
     if not all(1 <= each.first <= each.last <= meta.last_seq for each in meta.hidden(0)):
         return "its hidden messages are out of range"
+    if meta.history.origins is not None and not meta.history.origins.is_valid(meta.last_seq):
+        return "its copies do not match its messages"
     if meta.turn is not None and not meta.turn.is_valid(meta.last_seq):
         return "its turn does not match its messages"
     _check_object(meta.metadata)

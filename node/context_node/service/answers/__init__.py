@@ -23,11 +23,12 @@ the order of the imports, and lists the pure modules. Put a rule that needs no I
 Terms:
 
 - The *record* is the replicated state of a context's newest turn (`state/shard/turns.py`). An older
-  turn is known only by the *marks* in its messages' metadata.
+  turn is known only by its messages: each names its answer, and has *marks* in its metadata.
 - The *writer* is the one worker of an app that may write a turn. Its *token* names it.
 - The *draft* is the open message that the model is writing. Its streamed text and the writer's
   heartbeats stay in the leader's memory; all else goes through Raft.
 - A *step* is one response of the model, or the results of its calls.
+- A *copy* repeats a message on another branch, or without its words, and names its *origin*.
 - A *need* says that the calls of a tool wait for a person's approval. A turn *guards* such tools.
 - The *ending* says how a turn has ended, such as `completed` or `stopped`.
 - An *orphan* is a turn that has lost its worker. In a *takeover*, another worker goes on with it.

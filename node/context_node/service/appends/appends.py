@@ -84,6 +84,10 @@ It stays well below the size that nodes can relay to each other. Otherwise the r
 lost although the append succeeded.
 """
 
+RECORDS_REVISION = 7
+"""From this revision on, a message names its answer and its origin. A replica of 0.6 would drop
+these records from a tombstone, and so differ from the others."""
+
 _NOT_APPENDED = Appended(first_seq=0, last_seq=0, version=0, token_estimate=0)
 """Stands in a turn's `Stepped`, where nobody reads it. A node of 0.6 could not decode None."""
 
@@ -304,6 +308,8 @@ class Appends(Operations):
         """
         # This also validates the parents, so it comes before anything is written.
         starts = _branch_starts(request.messages) if request.batch else []
+        if any(each.copy_of for each in request.messages):
+            request = _with_valid_origins(request, replica.context(context_id))
         # An idempotency key covers the request as it was sent, with its own `if_version`.
         settled = await self.with_settings(replica, context_id, request, read)
         request, if_version = replace(request, create=settled.create), settled.if_version
@@ -371,9 +377,15 @@ class Appends(Operations):
     ) -> Appended:
         """Make one attempt to append messages through Raft. Raises `Stale` if the context has
         changed in the meantime, in which case the caller should retry."""
+        rules = replica.rules_in_force(self.rules)
+        if rules.compaction_revision < RECORDS_REVISION:
+            request = replace(request, messages=[*map(without_records, request.messages)])
+            draft = draft and without_records(draft)
         command = await self._build_command(replica, context_id, request, if_version, retry, turn)
         if turn is not None:
             command = await self._with_turn(replica, command, turn, draft)
+        if rules is not command.rules:  # The upgrade may have been finalized meanwhile.
+            command = replace(command, rules=rules)
         appended = await self._propose(replica, command, retry)
         # Messages with their own timestamps come from an import, which may not have reached their
         # source context yet.
@@ -569,6 +581,22 @@ def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessa
         window_basis(context), tokenizer=command.basis.tokenizer, model=command.basis.model
     )
     return replace(command, basis=basis)
+
+
+def without_records(message: NewMessage) -> NewMessage:
+    """Return a message that names no answer and no origin."""
+    return replace(message, step_of=None, copy_of=0)
+
+
+def _with_valid_origins(request: Append, context: Context | None) -> Append:
+    """Drop the origin of each message that gets another seq than it had where it was read, because
+    that number means another message here."""
+    first_seq = 1 if context is None else context.meta.last_seq + 1
+    messages = [
+        each if each.seq in (None, seq) else replace(each, copy_of=0)
+        for seq, each in enumerate(request.messages, first_seq)
+    ]
+    return replace(request, messages=messages)
 
 
 def _branch_starts(messages: Sequence[NewMessage]) -> list[int]:

@@ -188,6 +188,7 @@ class Writes(Operations):
             appended=encode_json(appended),
             patch=patch,
             key=key_use(request.key, b"message %d %b" % (seq, patch)),
+            is_removal=request.is_removal and self._takes_removals(replica),
         )
         accepted(await replica.propose(command))
         row = patched_rows(replica, context, seq, seq).get(seq)
@@ -391,7 +392,8 @@ class Writes(Operations):
             return await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
 
     async def hide_all(self, context_id: str, seqs: Collection[int]) -> None:
-        """Hide exactly these messages, with one entry. Call this on the leader."""
+        """Hide exactly these messages, with one entry, even in a deleted context. Call this on the
+        leader."""
 
         async def change(_: Replica, context: Context, old: Hiding) -> Hiding:
             meta, ranges = context.meta, merged((seq, seq) for seq in seqs)
@@ -400,7 +402,8 @@ class Writes(Operations):
             return new
 
         async with self.cleaning_quotes(context_id):
-            await self.write_locks.repeat(context_id, lambda: self._hide(context_id, change))
+            attempt = partial(self._hide, context_id, change, is_removal=True)
+            await self.write_locks.repeat(context_id, attempt)
 
     @write(On.SHARD_LEADER)
     async def clear(
@@ -430,11 +433,14 @@ class Writes(Operations):
         context_id: str,
         change: Callable[[Replica, Context, Hiding], Awaitable[Hiding]],
         key: KeyUse | None = None,
+        *,
+        is_removal: bool = False,
     ) -> Rewritten:
         replica, _ = await find_with_memory(self.shards, context_id)
         await replica.load_window(context_id)
         context = require_context(replica, context_id)
-        check_active(context)
+        if not (is_removal := is_removal and self._takes_removals(replica)):
+            check_active(context)
         basis, meta = version_basis(context), context.meta.copy()
         old = meta.history.hiding or Hiding()
         meta.history.hiding = new = await change(replica, context, old)
@@ -451,7 +457,12 @@ class Writes(Operations):
             hiding=new,
             is_detour=self.write_locks.is_own_detour(context_id),
         )
+        command = replace(command, is_removal=is_removal)
         return cast(Rewritten, accepted(await replica.propose(command)))
+
+    def _takes_removals(self, replica: Replica) -> bool:
+        """Whether a deleted context lets a message be taken back. A replica of 0.6 refuses that."""
+        return replica.rules_in_force(self.rules).compaction_revision >= 7
 
 
 async def purge_all(replica: Replica, commands: Sequence[Purge]) -> list[str]:

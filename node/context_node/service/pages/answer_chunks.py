@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.service.pages.rows import Row
+from context_node.service.answers.content.rows import Row
 from context_node.service.pages.tail import Growth, Tail
 from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
 from context_node.service.pages.ui_messages import UiMessage, ui_message, withdrawal_of
@@ -83,7 +83,8 @@ class AnswerChunks:
                 data = msgspec.json.decode(frame.data)
                 for row in self.tail.rows:
                     if row.seq == data["seq"]:
-                        row.metadata, row.marks = data["metadata"], Marks.of(data["metadata"])
+                        row.metadata = data["metadata"]
+                        row.marks = Marks.of(row.metadata, row.marks.of_turn)
             case "tombstoned" | "purged" | "gap":
                 return self._leave()
         if self._has_ended():

@@ -9,12 +9,13 @@ from typing import Any, Final
 
 import msgspec
 
+from context_node.service.answers.content.groups import Group, is_answer
+from context_node.service.answers.content.rows import read_row
 from context_node.service.lookups import seq_named_by
 from context_node.service.pages.answer_chunks import AnswerChunks
 from context_node.service.pages.page_reads import Viewer, read_page
-from context_node.service.pages.rows import read_row
 from context_node.service.pages.ui_chunks import ONLY_SHOWS, Chunk, ChunkWriter
-from context_node.service.pages.ui_messages import Group, UiMessage, is_answer, ui_message
+from context_node.service.pages.ui_messages import UiMessage, ui_message
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import InvalidRequest, MessageNotFound
 from context_node.state.api.fields import Seq

@@ -8,10 +8,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from context_node.service.answers.content.groups import grouped
+from context_node.service.answers.content.rows import Part, Row
 from context_node.service.pages.page_reads import PAGE_BYTES_MAX, UiPage, for_page
-from context_node.service.pages.rows import Part, Row
 from context_node.service.pages.tail import Growth, Tail
-from context_node.service.pages.ui_messages import UiMessage, grouped
+from context_node.service.pages.ui_messages import UiMessage
 from context_node.state.api.marks import AnswerKey
 from context_node.state.api.views import Frame, TurnView
 

@@ -6,15 +6,10 @@ from dataclasses import dataclass, field
 import msgspec
 
 from context_node.admission.scheduler import in_thread_if
+from context_node.service.answers.content.groups import Group, grouped
+from context_node.service.answers.content.rows import Row, read_row
 from context_node.service.lookups import shown_id
-from context_node.service.pages.rows import Row, read_row
-from context_node.service.pages.ui_messages import (
-    Group,
-    UiMessage,
-    grouped,
-    ui_message,
-    with_calls_closed,
-)
+from context_node.service.pages.ui_messages import UiMessage, ui_message, with_calls_closed
 from context_node.service.reads.reads import Reads
 from context_node.state.api.views import Page, TurnView
 

@@ -6,9 +6,9 @@ first version. Each function raises `ContextNotFound` and `MessageNotFound`.
 
 import msgspec
 
+from context_node.service.answers.content.groups import Group, grouped, is_answer
+from context_node.service.answers.content.rows import Row, read_row
 from context_node.service.lookups import seq_named_by, shown_id
-from context_node.service.pages.rows import Row, read_row
-from context_node.service.pages.ui_messages import Group, grouped, is_answer
 from context_node.service.reads.reads import Reads
 from context_node.state.api.requests import MessageName, Shown
 from context_node.state.shard.turns import WAITING_MAX

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from context_node.service.pages.rows import Part, Row, Stored, read_row
+from context_node.service.answers.content.rows import Part, Row, Stored, read_row
 from context_node.state.api.views import Frame
 
 

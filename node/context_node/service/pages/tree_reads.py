@@ -9,9 +9,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from context_node.admission.scheduler import in_thread, in_thread_if
+from context_node.service.answers.content.groups import grouped
+from context_node.service.answers.content.rows import Row
 from context_node.service.pages.page_reads import THREAD_ABOVE_BYTES, Viewer, rows_of
-from context_node.service.pages.rows import Row
-from context_node.service.pages.ui_messages import UiMessage, grouped, ui_message, with_calls_closed
+from context_node.service.pages.ui_messages import UiMessage, ui_message, with_calls_closed
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import MessageNotFound, TooLarge
 from context_node.state.api.views import ContextView, TurnView

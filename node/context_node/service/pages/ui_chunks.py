@@ -13,8 +13,8 @@ from zlib import crc32
 
 import msgspec
 
+from context_node.service.answers.content.rows import Part
 from context_node.service.answers.content.tool_parts import ToolPart
-from context_node.service.pages.rows import Part
 from context_node.service.pages.ui_messages import UiMessage
 from context_node.state.api.fields import Count
 from context_node.state.api.marks import ENDING, ERROR, STORED, UNFINISHED

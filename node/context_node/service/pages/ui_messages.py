@@ -1,74 +1,23 @@
 """Joins the stored messages of each answer into one UI message. This module is pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
-from context_node.service.answers.content import calls, tool_parts
+from context_node.service.answers.content import calls
+from context_node.service.answers.content.groups import Group, is_answer
 from context_node.service.answers.content.responses import FINISH_REASON
+from context_node.service.answers.content.rows import Part, Row, with_outcome
 from context_node.service.answers.content.tool_parts import ToolPart
-from context_node.service.pages.rows import Part, Row, with_outcome
-from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED, AnswerKey
+from context_node.state.api.marks import ENDING, ERROR, MARKS, STORED, UNFINISHED
 from context_node.state.api.views import TurnView
 from context_windows.messages import parts as kinds
 from context_windows.messages.audience import WITHDRAWN
 
 UiMessage = dict[str, Any]
-Group = list[Row]
-"""The stored messages that a page shows as one."""
 
 INNER = "data-inner"
 """The type of a part whose `data` is a sub-agent's part. Only pages get that."""
 _NO_RESULT = "This call has ended without a result."
-
-
-def grouped(rows: Sequence[Row]) -> list[Group]:
-    """Sort the messages of one branch into groups, in the order of their first messages. A question
-    that came while a tool ran thus follows the whole answer."""
-    groups: list[Group] = []
-    answers: dict[AnswerKey, Group] = {}
-    callers: dict[str, Group] = {}
-
-    def new_group() -> Group:
-        groups.append([])
-        return groups[-1]
-
-    for row in rows:
-        if (key := row.key) is not None and not row.is_question:
-            group = answers.get(key) or answers.setdefault(key, new_group())
-        elif row.results and row.role != "assistant":
-            group = callers.get(row.results[0].call_id) or new_group()
-        elif not row.parts:
-            continue  # It is erased, or not for pages.
-        elif groups and _goes_on(groups[-1], row):
-            group = groups[-1]
-        else:
-            group = new_group()
-        group.append(row)
-        if row.results and row.is_question:  # Claude takes results and a question in one message.
-            new_group().append(row)
-        callers |= {tool.id: group for tool in tool_parts.among(row.parts)}
-    return groups
-
-
-def _goes_on(group: Group, row: Row) -> bool:
-    """Whether a message that was appended without a turn is the next step of this answer."""
-    last = group[-1]
-    if row.role != "assistant" or row.is_ui or last.is_ui or last.key or last.is_question:
-        return False
-    if last.results:
-        return True
-    return last.role == "assistant" and _is_interim(last.parts)
-
-
-def _is_interim(parts: Sequence[Part]) -> bool:
-    """Whether a model has more to say after these parts."""
-    said = [part for part in parts if part["type"] in ("text", "reasoning") or ToolPart.of(part)]
-    return bool(said) and said[-1]["type"] != "text"
-
-
-def is_answer(group: Group) -> bool:
-    first = group[0]
-    return first.role == "assistant" or (bool(first.results) and not first.is_question)
 
 
 def ui_message(

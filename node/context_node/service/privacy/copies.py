@@ -5,7 +5,7 @@ they have once shared. An erasure travels only from a context to its forks, neve
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -56,13 +56,13 @@ class Copies:
 
         async def erase_one(id: str, seq: int) -> Erasing:
             result = await self.erasures.erase_message(id, seq, actor)
-            erased[id].update(result.derived)
+            erased[id].update(result.derived, result.copies)
             on_progress()
             return result
 
         async def erase_in_fork(fork: Descendant) -> None:
-            for seq in sorted(_inherited(fork, erased), reverse=True):
-                # A node of 0.6 refuses the gap that a message of another branch has left.
+            for seq in sorted(fork.inherited_of(erased), reverse=True):
+                # A fork of another branch never had the message.
                 with suppress(MessageNotFound):
                     await erase_one(fork.id, seq)
 
@@ -81,14 +81,9 @@ class Copies:
             raise failure
         reach.require_complete()
         derived = sorted({seq for result in results for seq in result.derived})
-        others = {at.id: at for at in reach.forks if not at.is_own and _inherited(at, erased)}
+        others = {at.id: at for at in reach.forks if not at.is_own and at.inherited_of(erased)}
         # An erasure in one of these goes on to its own forks, or lists them.
         first = [fork for fork in others.values() if others.keys().isdisjoint(fork.inherited)]
         # In a fork that has only an earlier copy, this seq is another message.
         ids = sorted(fork.id for fork in first if seqs[-1] <= fork.last_seq)[:FORKS_MAX]
         return ErasedCopies(replace(results[-1], derived=derived), ids, len(ids) == len(first))
-
-
-def _inherited(fork: Descendant, erased: Mapping[str, Collection[int]]) -> set[int]:
-    """Return the seqs that a fork has inherited of those that were erased in its ancestors."""
-    return {seq for id, last in fork.inherited.items() for seq in erased.get(id, ()) if seq <= last}

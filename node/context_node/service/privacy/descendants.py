@@ -51,6 +51,11 @@ class Descendant:
     Its nearest ancestor is last."""
     uid: str
 
+    def inherited_of(self, seqs: Mapping[str, Collection[int]]) -> set[int]:
+        """Return which of these messages it has inherited. `seqs` are by their context's id."""
+        limits = self.inherited.items()
+        return {seq for id, last_seq in limits for seq in seqs.get(id, ()) if seq <= last_seq}
+
 
 @dataclass(slots=True)
 class Reach:

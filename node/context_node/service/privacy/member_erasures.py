@@ -1,12 +1,14 @@
 """Erases what a user has said in the chats of others, and the answers to it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 
 from context_node.service.contexts.writes import Writes
+from context_node.service.origins import is_copy, origin_named_by
 from context_node.service.privacy.descendants import Descendants, Failure
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.reads.lists import Lists
@@ -17,7 +19,7 @@ from context_node.state.api.errors import (
     ContextTombstoned,
     OutcomeUnknown,
 )
-from context_node.state.api.marks import Marks
+from context_node.state.api.marks import STEP_OF, Marks
 from context_node.state.api.requests import ListContexts, PatchMetadata
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.members import MEMBER
@@ -93,20 +95,31 @@ class MemberErasures:
 
     async def said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
         """Return the user's messages and the answers to them, and add to the ids `questions`."""
-        seqs: set[int] = set()
-        async for chunk in self.reads.export(context_id):
+        seqs, gaps = set[int](), set[int]()
+        async for chunk in self.reads.export(context_id, has_omitted=True):
             for stored in map(msgspec.json.decode, chunk.splitlines()):
-                seq, turn = stored["seq"], Marks.of(stored["metadata"]).turn
+                seq, turn = stored["seq"], _answered(stored)
+                parent = stored.get("parent", seq - 1)
                 is_appended_answer = turn is None and stored["role"] in ("assistant", "tool")
-                if sender_of(stored).user == user:
+                if stored.get("erased"):
+                    if stored["role"] != "user" and (parent in seqs or parent in gaps):
+                        gaps.add(seq)
+                elif sender_of(stored).user == user:
                     questions.add(stored.get("id") or f"seq-{seq}")
                     seqs.add(seq)
-                elif turn in questions or (
-                    is_appended_answer and stored.get("parent", seq - 1) in seqs
-                ):
+                elif turn in questions:
+                    seqs.add(seq)
+                elif is_appended_answer and is_copy(stored):  # Its place says nothing.
+                    seqs.update([seq] if origin_named_by(stored) in gaps else ())
+                elif is_appended_answer and parent in seqs:
                     seqs.add(seq)
         return sorted(seqs)
 
     async def _patch(self, context_id: str, patch: dict[str, bool | None]) -> None:
         with suppress(ContextTombstoned):  # It takes erasures, but no patches.
             await self.writes.patch_metadata(context_id, PatchMetadata(patch))
+
+
+def _answered(stored: Mapping[str, Any]) -> str | None:
+    """Return the first question of the turn that has written a message, or its origin."""
+    return Marks.of(stored["metadata"], stored.get(STEP_OF)).turn

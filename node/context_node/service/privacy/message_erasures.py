@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 from msgspec.structs import replace
@@ -20,9 +20,9 @@ from context_node.cluster.replication.command_needs import AppliedRows
 from context_node.cluster.replication.copies import MachineCopy
 from context_node.cluster.replication.local_history import ROWS_PER_QUERY
 from context_node.cluster.replication.replica import Replica
-from context_node.service.lookups import find_context, find_copies, require_context
+from context_node.service.lookups import find_context, require_context
+from context_node.service.origins import find_copies, find_named, read_if_there
 from context_node.service.preparation import tools_in_force
-from context_node.service.privacy.attempts import goes_on_from
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.sources import sources_of
 from context_node.service.windows.loader import WindowLoader
@@ -66,11 +66,13 @@ class Erasing(msgspec.Struct, frozen=True, array_like=True):
     """The result of erasing a message.
 
     `version` is the context's version number afterwards. `derived` lists the seqs of other messages
-    that had to be erased with it, such as a search result that repeated its text.
+    that had to be erased with it, such as a search result that repeated its text. `copies` lists
+    the other seqs under which the context had the message, or a part of it.
     """
 
     version: int
     derived: list[int]
+    copies: list[int] = []
 
 
 @dataclass(kw_only=True, eq=False)
@@ -89,22 +91,27 @@ class MessageErasures(Operations):
         archive soon after.
 
         If the call fails, retry it to complete the erasure. Raises `ContextNotFound` or
-        `MessageNotFound` if there is no such message.
+        `MessageNotFound` if there is no such message. If a fork has left the message out, this
+        erases the copies that it has.
         """
         replica, context = await find_context(self.shards, context_id)
-        incarnation = context.meta.incarnation
-        # The message itself comes last, so that a retry still finds its copies.
-        seqs = [*await self._copies(replica, context, seq), seq]
+        incarnation, version = context.meta.incarnation, context.meta.version
+        if not context.meta.tree.omits(seq):
+            check_seq(context.meta, seq)
+        if not (found := await find_copies(self.loader.histories, replica, context, seq)):
+            check_seq(context.meta, seq)  # The fork has neither the message nor a copy.
+        # The message itself comes last, so that a retry still finds the copies that have no record.
+        seqs = sorted(found, key=lambda each: each == seq)
         async with self.quote_cleanups.awaited(replica, [context_id]), self._turn:
             for each in seqs:
                 attempt = partial(
                     self._erase_message, replica, context_id, incarnation, each, actor
                 )
                 erased = await self.write_locks.repeat(context_id, attempt, is_urgent=True)
-        version = erased.version
+                version = erased.version
         if derived := await self.erase_derived(context_id, {context_id: seqs}, actor):
             version = require_context(replica, context_id).meta.version
-        return Erasing(version, derived)
+        return Erasing(version, derived, [each for each in found if each != seq])
 
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
@@ -197,37 +204,15 @@ class MessageErasures(Operations):
         with suppress(ContextNotFound):
             await self.write_locks.repeat(context_id, attempt, is_urgent=True)
 
-    async def _copies(self, replica: Replica, context: Context, seq: int) -> list[int]:
-        """Return the other seqs under which a turn has stored the same message, or a part of it."""
-        check_seq(context.meta, seq)
-        meta = context.meta
-        if meta.branch.ranges == [(1, meta.last_seq)] and meta.history.hiding is None:
-            return []  # It has never had a second branch, nor a withdrawn answer.
-        message = await self._stored(replica, context, seq) or {}
-        copies = find_copies(replica, context, message.get("id") or f"seq-{seq}")
-        if message.get("role") == "assistant":
-            for variant in context.meta.tree.siblings([seq]).get(seq, ()):
-                if variant != seq and (other := await self._stored(replica, context, variant)):
-                    later, earlier = (other, message) if variant > seq else (message, other)
-                    if goes_on_from(later, earlier):
-                        copies.append(variant)
-        return [each for each in copies if each != seq]
-
-    async def _stored(self, replica: Replica, context: Context, seq: int) -> dict[str, Any] | None:
-        try:
-            rows = await self.loader.histories.read(replica, context, [(seq, seq)], bytes_max=1)
-        except ArchiveUnavailable:
-            return None  # An erasure must not wait for the archive.
-        return dict(msgspec.json.decode(rows[0][1])) if rows else None
-
     async def _asked_seq(self, replica: Replica, context: Context, seq: int) -> int:
         """Return the first question of the turn that has written a message, or 0 if none has. If
         that is unknown, all earlier passages go."""
-        if (message := await self._stored(replica, context, seq)) is None:
+        histories = self.loader.histories
+        if (message := await read_if_there(histories, replica, context, seq)) is None:
             return 1
-        if (name := Marks.of(message["metadata"]).turn) is None:
+        if (name := Marks.of_message(message).turn) is None:
             return 0
-        return min(find_copies(replica, context, name), default=1)
+        return min(await find_named(histories, replica, context, name), default=1)
 
     async def _erase_message(
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor

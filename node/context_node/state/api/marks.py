@@ -47,6 +47,10 @@ MARKS: Final = (
     *OF_TURN, *OF_STATE, OUTCOMES, ERROR, CAUSE, REFUSED, LEFT_OUT, KEPT, ESTIMATED, WITHDRAWN
 )  # fmt: skip
 
+STEP_OF: Final = "step_of"
+"""The field of a message, beside its metadata, that records the marks `OF_TURN`. Only a message
+from before release 0.7 is known by its metadata, which an app can change and an erasure removes."""
+
 STORED: Final = "stored"
 """The metadata field that tells a page where a message is in the history. It is never stored."""
 
@@ -78,12 +82,18 @@ class Marks(msgspec.Struct, frozen=True, gc=False):
     outcomes: Mapping[str, Outcome]
 
     @classmethod
-    def of(cls, metadata: Mapping[str, Any]) -> Marks:
-        ending, outcomes = metadata.get(ENDING), metadata.get(OUTCOMES)
+    def of_message(cls, stored: Mapping[str, Any]) -> Marks:
+        """Return the marks of a decoded message."""
+        step_of = stored.get(STEP_OF, {})
+        return cls.of(stored["metadata"], None if step_of.get(KEPT) else step_of)
+
+    @classmethod
+    def of(cls, metadata: Mapping[str, Any], step_of: Mapping[str, Any] | None = None) -> Marks:
+        ending, outcomes, named = metadata.get(ENDING), metadata.get(OUTCOMES), step_of or metadata
         return cls(
-            turn=_text(metadata.get(TURN)),
-            joined=_text(metadata.get(JOINED)),
-            regenerate=_text(metadata.get(REGENERATE)),
+            turn=_text(named.get(TURN)),
+            joined=_text(named.get(JOINED)),
+            regenerate=_text(named.get(REGENERATE)),
             is_unfinished=metadata.get(UNFINISHED) is True,
             ending=ending if ending in _ENDINGS else None,
             lease=_text(metadata.get(LEASE)),
@@ -96,6 +106,12 @@ class Marks(msgspec.Struct, frozen=True, gc=False):
         if self.turn is None:
             return None
         return self.turn, self.joined or "", self.regenerate or ""
+
+    @property
+    def of_turn(self) -> dict[str, Any]:
+        """The marks that tie the message to its turn, by their names."""
+        named = zip(OF_TURN, (self.turn, self.joined, self.regenerate), strict=True)
+        return {name: value for name, value in named if value is not None}
 
     @property
     def question_id(self) -> str | None:

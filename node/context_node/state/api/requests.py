@@ -194,6 +194,8 @@ class PatchMetadata(msgspec.Struct, frozen=True):
 
     patch: Mapping[str, Any]
     key: str | None = None
+    is_removal: bool = False
+    """Whether it takes a message back, which a deleted context allows too."""
 
 
 class Usage(msgspec.Struct, frozen=True):

@@ -64,6 +64,8 @@ class Withdrawing(msgspec.Struct, frozen=True):
     """Whether its question goes too. If None, it does if the request has named it."""
     with_unanswered: bool = False
     """From a turn's writer: whether its sender's earlier questions that lack an answer go too."""
+    is_inherited: bool = False
+    """Whether it comes from a fork's ancestor. That reaches the fork's own forks itself."""
 
 
 class PageRequest(msgspec.Struct, frozen=True):

@@ -28,6 +28,7 @@ from context_node.state.apply.checks import (
 from context_node.state.apply.files import add_files, check_files, drop_files
 from context_node.state.apply.late_answers import aside_position, later_question, open_question
 from context_node.state.apply.late_summaries import has_late_summary
+from context_node.state.apply.origins import with_origin
 from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.quote_cleanups import check_may_quote
@@ -765,8 +766,9 @@ def _record_message(
         precedes: See `MessageItem.precedes`.
     """
     meta, history = context.meta, context.meta.history
-    fields, digest, pinned = message.fields, message.digest, message.pinned
+    digest, pinned = message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
+    fields = with_origin(meta, seq, message, revision_of_rules, is_new=former is None)
     if message.id is not None or message.window_version is not None or former is not None:
         fields += _window_version_fields(meta.version, message, former, sent)
     if parent != seq - 1:

@@ -296,7 +296,8 @@ class Machine(ShardState):
         if (known := self.known_key(context, command.key, command.rules, found)) is not None:
             return known, None
         # A deleted context can still be read, so its detour must be able to end.
-        if not (type(command) is SwitchBranch and context.meta.is_on_detour):
+        is_detour = context.meta.is_on_detour
+        if not (type(command) is SwitchBranch and (is_detour or command.is_removal)):
             check_active(context)
         match command:
             case SwitchBranch():

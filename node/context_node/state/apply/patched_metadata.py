@@ -36,7 +36,8 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
     meta, seq = context.meta, command.seq
     if (known := state.known_key(context, command.key, command.rules, found)) is not None:
         return known, None
-    check_active(context)
+    if not command.is_removal:
+        check_active(context)
     check_seq(meta, seq)
     if seq in erased_seqs(meta.history.erasures):
         raise Unprocessable(f"Message {seq} was erased, and takes no metadata.", seq=seq)

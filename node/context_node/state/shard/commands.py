@@ -314,6 +314,8 @@ class SwitchBranch(ContextWrite, frozen=True, tag="branch/1"):
     is_detour: bool = False
     """Whether it begins a detour, ends one, or belongs to one. It then moves only the window, and
     leaves the user's choice as it is. Set from feature level 7 on."""
+    is_removal: bool = False
+    """As in `PatchMessageMetadata`."""
 
 
 class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
@@ -426,6 +428,9 @@ class PatchMessageMetadata(ContextWrite, frozen=True, tag="patch-message/1"):
     They cannot always look it up, because the message may have moved to the archive."""
     patch: bytes
     key: KeyUse | None = None
+    is_removal: bool = False
+    """Whether it takes a message back, which a deleted context allows too. Set from feature level 7
+    on."""
 
 
 class ReportUsage(ContextWrite, frozen=True, tag="usage/1"):
@@ -881,11 +886,12 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 _ADDED_FIELDS: Final[Mapping[type, int]] = {
     PutConfig: 4,
     AppendMessages: 3,
-    SwitchBranch: 1,
     DeletePolicyCommand: 1,
     EraseMessage: 1,
     Tombstone: 1,
     Purge: 1,
+    PatchMessageMetadata: 1,
+    SwitchBranch: 2,
 }
 """How many last fields each command has got since its release. Their default is None or False."""
 

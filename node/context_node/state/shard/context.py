@@ -35,6 +35,7 @@ from context_node.state.shard.open_messages import (
     OPEN_MS,
     OpenMessage,
 )
+from context_node.state.shard.origins import Origins
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.prompts import KeptPrompt
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
@@ -223,6 +224,8 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     copied_seq: int = 0
     """If this context was forked from another, the seq of the last message that was copied."""
     title: TitleSources = TitleSources()
+    origins: Origins | None = None
+    """Which messages are copies of which. None until the first append after the upgrade to 0.7."""
 
 
 EARLIER_EXTRAS_MAX = 3

@@ -26,7 +26,7 @@ The check for duplicate appends treats this value as matching anything, so a lat
 the text again.
 """
 
-_KEPT: Final = ("seq", "revision", "parent", "id", "role")
+_KEPT: Final = ("seq", "revision", "parent", "id", "role", "step_of", "copy_of")
 """The fields that an erased message keeps. They reveal nothing of its content."""
 
 _NO_TEXT: Final = {"type": "text", "text": ""}
@@ -82,7 +82,7 @@ def all_redacted(
 def omitted(message: StoredMessage) -> StoredMessage:
     """Return an empty placeholder for a message that is left out when a chat is copied. The
     placeholder lets later messages keep their seqs."""
-    return _tombstone(message, [name for name in _KEPT if name != "id"])
+    return _tombstone(message, [name for name in _KEPT if name not in ("id", "step_of")])
 
 
 def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMessage:

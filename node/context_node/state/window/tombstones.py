@@ -8,6 +8,7 @@ result follows its call, and only calls at the very end may lack a result (see d
 from collections.abc import Callable, Iterable, Sequence
 
 from context_windows.messages.parts import RESULT
+from context_windows.preparation.prepared_messages import names_origin
 from context_windows.window.items import SYSTEM_ROLES, Item, MessageItem, edited
 from context_windows.window.ranges import Range
 from context_windows.window.synthetic_items import ListItem, MarkerItem, list_item, marker_item
@@ -85,12 +86,16 @@ def with_returned(items: Sequence[Item], returned: Sequence[Item]) -> list[Item]
 def with_revision(items: Sequence[Item], new: Item, *, has_asides: bool = True) -> list[Item]:
     """Return a window's contents with `new` in place of the message that has the same seq. If there
     is no such message, `new` is inserted in seq order. With `has_asides`, it also follows the newer
-    messages that stand before its question."""
+    messages that stand before its question, and the results of those that are copies."""
     mine = [position for position, item in enumerate(items) if item.is_message(new.seq)]
     position = mine[-1] if mine else position_after(items, new.seq)
+    copied_calls = set[str]()
     while has_asides and not mine and position < len(items):
         item = items[position]
-        if not (type(item) is MessageItem and 0 < item.precedes < new.seq):
+        if type(item) is MessageItem and 0 < item.precedes < new.seq:
+            # No entry before revision 7 stores a copy with a record, so this needs no gate.
+            copied_calls.update(item.call_ids() if names_origin(item.original) else ())
+        elif not _has_result(item, copied_calls):
             break
         position += 1 + position_after(items[position + 1 :], new.seq)
     before = [item for item in items[:position] if not item.is_message(new.seq)]
@@ -122,6 +127,10 @@ def position_after(items: Sequence[Item], seq: int) -> int:
     `len(items)` if there is none."""
     later = (at for at, item in enumerate(items) if item.seq > seq and type(item) is not MarkerItem)
     return next(later, len(items))
+
+
+def _has_result(item: Item, call_ids: set[str]) -> bool:
+    return any(part.kind == RESULT and part.call_id in call_ids for part in item.parts)
 
 
 def _is_before(returned: Item, item: Item) -> bool:

@@ -6,11 +6,12 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers.content import marks
+from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
-from context_node.service.answers.shared.stored_answers import Answer, StoredAnswers
-from context_node.service.lookups import next_copy_id
+from context_node.service.answers.shared.copies import Copier
+from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.state.api.marks import ENDING, JOINED, TURN
 from context_node.state.api.requests import Append
 from context_node.state.shard.turns import Caller, Question
@@ -70,13 +71,13 @@ class Added(msgspec.Struct, frozen=True):
 
 def _copies(ref: ContextRef, originals: Sequence[Stored]) -> list[NewMessage]:
     """Return copies of messages. The ending of a question among them names that question's copy."""
-    ids = {each.name: next_copy_id(ref.replica, ref.context, each.name) for each in originals}
+    copier = Copier(ref)
+    ids = {each.name: copier.next_id(each.name) for each in originals}
     copies = []
     for stored in originals:
-        copy = stored.as_new()
+        copy = copier.copy(stored, ids[stored.name])
         named = {TURN: stored.marks.turn, JOINED: stored.marks.joined}
         if own := {field: ids[id] for field, id in named.items() if id in ids}:
             copy = marks.with_marks(copy, own | {ENDING: "stopped"})
-        is_pinned, is_hidden = ref.is_pinned(stored.seq), ref.is_hidden(stored.seq)
-        copies.append(replace(copy, id=ids[stored.name], pinned=is_pinned, hidden=is_hidden))
+        copies.append(copy)
     return copies

@@ -12,13 +12,14 @@ from context_node.service.answers.beginning.new_turns import (
     none_started,
 )
 from context_node.service.answers.content import calls, senders, tool_parts
+from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.content.tool_parts import ToolPart
 from context_node.service.answers.entries.steps import Change
 from context_node.service.answers.entries.turn_log import NO_MESSAGES, TurnLog, paused_answer
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import AskAgain, Decide, Writer
-from context_node.service.answers.shared.stored_answers import Answer, StoredAnswers
+from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.state.api.turns import Decision, TurnResult
 from context_node.state.apply.checks import check_active, conflict
 from context_node.state.shard.turns import Turn

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Writer
-from context_node.service.answers.shared.stored_answers import Answer
 from context_node.state.api.turns import TurnResult
 from context_node.state.shard.turns import Caller, Question, Turn
 from context_windows.messages.parts import encode_json

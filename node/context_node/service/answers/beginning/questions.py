@@ -22,10 +22,12 @@ from context_node.service.answers.beginning.new_turns import (
 from context_node.service.answers.beginning.page_requests import PostedAnswer, PostedQuestion
 from context_node.service.answers.beginning.regenerations import regenerate
 from context_node.service.answers.content import calls, marks, senders, tool_parts
+from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.content.messages import Stored, answer_text
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared import orphans
 from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.copies import Copier
 from context_node.service.answers.shared.intents import (
     Ask,
     AskAgain,
@@ -39,10 +41,10 @@ from context_node.service.answers.shared.intents import (
     Writer,
 )
 from context_node.service.answers.shared.live_answers import LiveAnswers
-from context_node.service.answers.shared.stored_answers import Answer, StoredAnswers
+from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.service.appends.appends import Appends
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import find_copies, find_seq
+from context_node.service.lookups import find_seq
 from context_node.state.api.errors import Stale
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.api.turns import TurnResult
@@ -93,7 +95,7 @@ class Questions:
 
     async def _ask(self, history: StoredAnswers, ask: Ask) -> TurnResult:
         ref, sent = history.ref, ask.message
-        if not (name := _stored_name(ref, str(sent.id))):
+        if not (name := await _stored_name(history, str(sent.id))):
             return await self._add_question(history, ask)
         await ref.replica.read_barrier()
         seq = find_seq(ref.replica, ref.context, name)
@@ -220,6 +222,9 @@ class Questions:
                 return await self._wait(ref, writer, question)
             case "begin":
                 return await self._go_on(ref, writer, question, answer, cut_seq=0)
+            case "retry" if answer.is_withdrawn:  # Nothing may go on from its words.
+                writer = replace(writer, regenerate=f"retry-{answer.newest.seq}")
+                return await regenerate(self.log, history, writer, question, answer)
             case "retry":
                 result = await self._go_on(ref, writer, question, answer, answer.retry_seq)
                 if added is not None:
@@ -309,7 +314,9 @@ class Questions:
             takeovers=takeovers,
             approved=tuple(id for id in approved if id in runnable),
         )
-        form = _with_finished_parts(writer.first_form, answer) if cut_seq else writer.first_form
+        form = writer.first_form
+        if cut_seq:
+            form = _with_finished_parts(ref, form, answer.newest)
         await self.log.restart(ref, turn, cut_seq, results, form)
         return begun(ref, question.seq, kept.steps)
 
@@ -352,23 +359,24 @@ class Questions:
         return result
 
 
-def _stored_name(ref: ContextRef, id: str) -> MessageName | None:
+async def _stored_name(history: StoredAnswers, id: str) -> MessageName | None:
     """Return the name under which a question is stored, if it is. A fork may have only a copy."""
-    if not ref.exists:
+    if not (ref := history.ref).exists:
         return None
     if id_rows(ref.context, [id], ref.replica.store):
         return id
-    is_fork = bool(ref.meta.history.copied_seq)
-    return next(iter(find_copies(ref.replica, ref.context, id)), None) if is_fork else None
+    return next(iter(await history.named(id)), None) if ref.meta.tree.omitted else None
 
 
-def _with_finished_parts(form: NewMessage | None, broken: Answer) -> NewMessage | None:
+def _with_finished_parts(
+    ref: ContextRef, form: NewMessage | None, broken: Stored
+) -> NewMessage | None:
     """Return the first form of a retry's draft. A UI message has all its steps in one, so the steps
     that have finished are copied."""
-    stored = broken.newest
-    if not (parts := tool_parts.finished_parts(stored.parts, stored.marks)):
+    if not (parts := tool_parts.finished_parts(broken.parts, broken.marks)):
         return form
-    return replace(form or marks.BLANK, parts=parts, source=None, file_key=stored.file_key)
+    form, copy = form or marks.BLANK, Copier(ref).copy(broken)
+    return replace(copy, id=form.id, metadata=form.metadata, parts=parts, source=None, hidden=False)
 
 
 def _named_seq(ref: ContextRef, name: MessageName, question_seq: int) -> int:

@@ -4,10 +4,11 @@ from context_node.service.answers.beginning import other_people
 from context_node.service.answers.beginning.added import Added
 from context_node.service.answers.beginning.new_turns import begun, new_turn
 from context_node.service.answers.content import senders
+from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.intents import Writer
-from context_node.service.answers.shared.stored_answers import Answer, StoredAnswers
+from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.state.api.errors import Stale
 from context_node.state.api.turns import TurnResult
 from context_node.state.apply.checks import conflict

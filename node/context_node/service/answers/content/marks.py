@@ -16,7 +16,7 @@ from context_node.state.api.marks import (
 )
 from context_node.state.shard.turns import Turn
 from context_windows import formats
-from context_windows.preparation.new_messages import NewMessage
+from context_windows.preparation.new_messages import NewMessage, StepOf
 
 BLANK: Final = NewMessage("assistant", [{"type": "text", "text": ""}])
 """An answer without content. No window contains it."""
@@ -32,11 +32,6 @@ def marks_of(turn: Turn) -> dict[str, Any]:
     return marks
 
 
-def marks_in(metadata: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a message's metadata that tie it to its turn."""
-    return {name: value for name, value in metadata.items() if name in OF_TURN}
-
-
 def as_draft(message: NewMessage, turn: Turn) -> NewMessage:
     """Return a message as the open, unfinished answer of this turn."""
     marks = marks_of(turn) | {UNFINISHED: True, LEASE: turn.token}
@@ -44,8 +39,11 @@ def as_draft(message: NewMessage, turn: Turn) -> NewMessage:
 
 
 def with_marks(message: NewMessage, marks: Mapping[str, Any]) -> NewMessage:
-    """Return a message that has these marks in its metadata, and none of its earlier ones."""
-    return with_fields(message, dict.fromkeys(OF_TURN + OF_STATE) | dict(marks))
+    """Return a message that has these marks, and none of its earlier ones."""
+    marked = with_fields(message, dict.fromkeys(OF_TURN + OF_STATE) | dict(marks))
+    if TURN not in marks:
+        return replace(marked, step_of=None)
+    return replace(marked, step_of=StepOf(marks[TURN], marks.get(JOINED), marks.get(REGENERATE)))
 
 
 def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:

@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 
 from context_node.service.answers.content import calls, tool_parts
-from context_node.state.api.marks import Marks, Outcome
+from context_node.state.api.marks import KEPT, STEP_OF, Marks, Outcome
 from context_windows import formats
 from context_windows.formats.senders import Sender, sender_of
 from context_windows.messages import parts as kinds
 from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import describe_part, part_kind
-from context_windows.preparation.new_messages import NewMessage, Part
+from context_windows.preparation.new_messages import NewMessage, Part, StepOf
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Stored:
     @classmethod
     def decode(cls, body: bytes) -> Stored:
         fields = msgspec.json.decode(body)
-        marks = Marks.of(fields["metadata"])
+        marks = Marks.of_message(fields)
         return cls(body, fields, fields["seq"], fields["role"], fields["parts"], marks)
 
     @property
@@ -68,7 +68,13 @@ class Stored:
     @property
     def is_question(self) -> bool:
         # Some formats send tool results with the role "user".
-        return self.role == "user" and not calls.result_ids(self.parts)
+        is_erased_step = self.is_erased and self.marks.turn is not None
+        return self.role == "user" and not (is_erased_step or calls.result_ids(self.parts))
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether it tells the model what a withdrawn answer has done."""
+        return self.metadata.get(KEPT) is True
 
     @property
     def withdrawal(self) -> str | None:
@@ -113,6 +119,7 @@ def as_new(fields: dict[str, Any]) -> NewMessage:
         id=fields.get("id"),
         source=fields["source"] if "source" in fields and formats.has_source(fields) else None,
         file_key=fields.get("file_key", ""),
+        step_of=StepOf(**fields[STEP_OF]) if STEP_OF in fields else None,
     )
 
 

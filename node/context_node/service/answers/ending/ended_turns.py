@@ -11,6 +11,7 @@ from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.ending import late_writes
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.copies import Copier
 from context_node.service.answers.shared.intents import Writing
 from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.service.history import HistoryReader
@@ -61,7 +62,8 @@ class EndedTurns:
         turn = replace(turn, calls=answer.before(cut_seq).calls)
         # An id names one message, and the writer goes on sending the old one.
         id = given_up.id and f"{given_up.id}~late"
-        draft = tool_parts.reopened(replace(given_up.as_new(), id=id))
+        draft = Copier(ref).copy(given_up) if given_up.has_content else given_up.as_new()
+        draft = tool_parts.reopened(replace(draft, id=id, hidden=False))
         draft = marks.with_fields(draft, {OUTCOMES: None})
         async with self.log.on_branch_of(ref, 0 if is_shown else turn.last_seq):
             await self.log.restart(ref, turn, cut_seq, answer=draft)

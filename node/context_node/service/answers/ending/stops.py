@@ -11,7 +11,8 @@ from context_node.service.answers.ending.stop_rules import Effect, Named, Stop
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
-from context_node.service.lookups import find_context, find_copies, find_seq
+from context_node.service.answers.shared.whole_answers import whole_answer
+from context_node.service.lookups import find_context, find_seq
 from context_node.state.api.answers import Interruption
 from context_node.state.api.errors import ApiError, MessageNotFound
 from context_node.state.api.requests import MessageName
@@ -82,7 +83,11 @@ async def _named(history: StoredAnswers, turn: Turn, name: MessageName) -> Named
         seq = find_seq(ref.replica, ref.context, name)
     except MessageNotFound:
         return Named()
-    seqs = find_copies(ref.replica, ref.context, name) if isinstance(name, str) else [seq]
+    seqs = await history.copies(seq) if isinstance(name, str) else [seq]
     is_in_turn = stop_rules.is_in_turn(ref.turn, ref.meta.tree.branch(ref.turn.last_seq), seqs)
+    if is_in_turn and min(seqs) > turn.last.seq:
+        # A question that was stopped while it waited stands among the turn's messages.
+        answer = await whole_answer(history, seq)
+        is_in_turn = all(each.marks.turn in (None, turn.first.id) for each in answer)
     waiting = [each.seq for each in turn.waiting if each.seq in seqs]
     return Named(is_in_turn, await history.message(waiting[0]) if waiting else None)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers.content import calls, marks, tool_parts
+from context_node.service.answers.content import calls, tool_parts
 from context_node.service.answers.content.marks import BLANK, as_draft, marks_of, with_marks
 from context_node.service.answers.content.messages import Stored, as_new, has_content
 from context_node.service.answers.entries import estimates, passages, requests, steps
@@ -272,7 +272,7 @@ class TurnLog:
         stored = ref.open_message(seq)
         if stored is not None and stored.id:  # Only its turn can replace a draft without an id.
             last = steps.closed(stored.as_new(), lambda _: "unknown")
-            last = with_marks(last, marks.marks_in(stored.metadata) | {ENDING: ending})
+            last = with_marks(last, stored.marks.of_turn | {ENDING: ending})
             with suppress(IdempotencyConflict):  # It is sealed already.
                 await self.appends.append(ref.id, Append([last], if_version=ref.meta.version))
         if seq in self.answers.of(ref.replica, ref.id).drafts:
@@ -334,7 +334,7 @@ class TurnLog:
             return "cancelled" if is_own_record and not turn.may_have_started(id) else "unknown"
 
         message = steps.closed(message, outcome_of)
-        kept = marks.marks_in(stored.metadata) | {LEFT_OUT: stored.metadata.get(LEFT_OUT)}
+        kept = old.of_turn | {LEFT_OUT: stored.metadata.get(LEFT_OUT)}
         if stored.role == "assistant":
             kept[ENDING] = old.ending or "stopped"
         stays_open = message.open and bool(Marks.of(message.metadata).calls_with("unknown"))

@@ -4,29 +4,29 @@ Only the newest turn has a record. A repeat of any older question gets what the 
 say, so this also works for imported chats.
 """
 
-from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import msgspec
 from msgspec.structs import replace
 
-from context_node.service.answers.content import senders, tool_parts
-from context_node.service.answers.content.calls import open_calls, result_ids, tool_calls
+from context_node.service.answers.content import senders
+from context_node.service.answers.content.answer_search import MESSAGES_MAX, Answer, Search
+from context_node.service.answers.content.calls import result_ids, tool_calls
 from context_node.service.answers.content.marks import with_marks
 from context_node.service.answers.content.messages import Stored
-from context_node.service.answers.content.responses import judge
 from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.service.answers.shared.copies import Copier
 from context_node.service.answers.shared.orphans import uncertain_tools
 from context_node.service.history import HistoryReader, with_patches
-from context_node.service.lookups import COPY, find_copies, find_seq, next_copy_id, pause
+from context_node.service.lookups import find_seq, pause
+from context_node.service.older_data import messages as older
+from context_node.service.origins import find_copies, find_named
 from context_node.service.tool_rules import is_among
-from context_node.state.api.answers import Ending
 from context_node.state.api.errors import IdempotencyConflict, MessageNotFound
-from context_node.state.api.marks import KEPT, Outcome
 from context_node.state.api.requests import MessageName
-from context_node.state.api.turns import Decision, ToolCall
+from context_node.state.api.turns import ToolCall
 from context_node.state.apply.checks import conflict
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.erasures import erased_seqs
@@ -35,129 +35,14 @@ from context_node.state.shard.turns import WAITING_MAX, Caller, Question, Turn, 
 from context_node.state.window.stored_items import recent_info
 from context_windows.formats.rules.request_rules import tool_name
 from context_windows.messages.audience import is_for_page
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import Range
 
 READ_MESSAGES, READ_BYTES = 16, 1 << 20
 """How much of the history is read at a time. Most answers directly follow their question."""
 
-MESSAGES_MAX, MESSAGES_BYTES_MAX = 200, 8 << 20
-"""How much of a long answer is returned: its newest messages."""
-
 VARIANTS_MAX = 16
 """How many of a question's newest answers are searched, as for a repeated regeneration."""
-
-
-@dataclass(slots=True)
-class Answer:
-    """What follows a question on one branch."""
-
-    first: Question
-    last: Question
-    """The oldest and the newest question that it answers, or would answer."""
-    messages: deque[Stored] = field(default_factory=deque)
-    start_seq: int = 0
-    """The first message that the model wrote after it had seen `last`, or 0 if there is none."""
-    calls: tuple[str, ...] = ()
-    ending: Ending | None = None
-    is_superseded: bool = False
-    """Whether it has no ending, but a later turn follows it."""
-
-    @property
-    def newest(self) -> Stored:
-        return self.messages[-1]
-
-    @property
-    def is_unfinished(self) -> bool:
-        return bool(self.messages) and self.newest.marks.is_unfinished
-
-    @property
-    def has_calls(self) -> bool:
-        parts = [part for message in self.messages for part in message.parts]
-        return any(part_kind(part) in (CALL, CALL_AND_RESULT) for part in parts)
-
-    @property
-    def steps(self) -> list[bytes]:
-        """Its finished messages, without the empty one that marks the start of a retry."""
-        return [
-            each.body
-            for each in self.messages
-            if not each.marks.is_unfinished
-            and (each.marks.ending or each.has_content or each.is_erased)
-        ]
-
-    @property
-    def retry_seq(self) -> int:
-        """The first message that a retry leaves behind: the one with the ending, or the results of
-        cancelled calls before it. Those calls can still run."""
-        *earlier, last = self.messages
-        while earlier and earlier[-1].is_result("cancelled"):
-            if not self.is_unbroken_from(earlier[-1].seq):
-                break
-            last = earlier.pop()
-        return last.seq
-
-    def interruption_seq(self, token: str) -> int:
-        """Return the first message that the node wrote when it took the turn from this token."""
-        *earlier, last = self.messages
-        while earlier:
-            is_own = earlier[-1].marks.lease == token
-            if not (is_own or earlier[-1].is_result("cancelled")):
-                break
-            last = earlier.pop()
-        return last.seq
-
-    def is_unbroken_from(self, seq: int) -> bool:
-        """Whether no other message stands between its messages from `seq` on. A branch that began
-        at `seq` would take such a message off the page."""
-        own = [message.seq for message in self.messages if message.seq >= seq]
-        return own == [*range(seq, seq + len(own))]
-
-    def has_id(self, id: str | None) -> bool:
-        return bool(self.messages) and self.newest.id == id
-
-    def before(self, seq: int) -> Answer:
-        """Return the answer without its messages from `seq` on. With 0, all stay."""
-        kept = Answer(self.first, self.last)
-        for message in self.messages:
-            if not seq or message.seq < seq:
-                kept.add(message)
-        return kept
-
-    def calls_from(self, seq: int, outcome: Outcome) -> set[str]:
-        """Return the calls that get this outcome in the messages from `seq` on. None do for 0."""
-        later = [message for message in self.messages if 0 < seq <= message.seq]
-        return {id for message in later for id in message.marks.calls_with(outcome)}
-
-    def agrees_with(self, decision: Decision, turn: Turn) -> bool:
-        """Whether a decision only repeats what has become of its call."""
-        if decision.call_id in turn.approved:
-            return decision.approved
-        for message in reversed(self.messages):
-            for tool in tool_parts.among(message.parts):
-                if tool.approval and tool.approval_id == decision.call_id:
-                    return tool.approval.get("approved") is decision.approved
-            if decision.call_id in result_ids(message.parts):
-                outcome = message.marks.outcomes.get(decision.call_id)
-                return outcome in ((None, "unknown") if decision.approved else ("denied",))
-        return False
-
-    def add(self, message: Stored) -> None:
-        self.messages.append(message)
-        bytes_max = max(MESSAGES_BYTES_MAX, len(message.body))
-        while len(self.messages) > MESSAGES_MAX or (
-            sum(len(each.body) for each in self.messages) > bytes_max
-        ):
-            self.messages.popleft()
-        self.calls = open_calls(self.calls, message.parts)
-        if message.marks.ending is not None:
-            self.ending = message.marks.ending
-        elif message.is_erased and message.role == "assistant":
-            self.ending = "stopped"  # Its metadata is gone, and nothing may bring its text back.
-        elif message.marks.turn is None and not (self.calls or self.is_unfinished):
-            # It was appended without a turn, so only its shape shows whether it is final.
-            self.ending = judge([message.as_new()], (), ()).ending
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,11 +58,34 @@ class StoredAnswers:
     async def within(self, ranges: list[Range]) -> list[Stored]:
         return [each async for each in self._after(Branch(ranges), 0)]
 
+    def after(self, seq: int) -> AsyncGenerator[Stored]:
+        """Yield the messages after `seq`, on the active branch if that has it, and otherwise on the
+        newest that has."""
+        return self._after(self._branch_through(seq), seq)
+
+    async def before(self, seq: int) -> AsyncGenerator[Stored]:
+        """Yield the messages that lead to message `seq`, the newest first."""
+        branch = self.ref.meta.tree.branch(seq)
+        while ranges := branch.before(seq, READ_MESSAGES):
+            for message in await self._read(ranges, descending=True):
+                seq = message.seq
+                yield message
+            await pause(self.ref.replica)
+
+    async def copies(self, seq: int) -> list[int]:
+        """Return the seqs of a message, its origins and all their copies."""
+        return await find_copies(self.histories, self.ref.replica, self.ref.context, seq)
+
+    async def named(self, name: str) -> list[int]:
+        """The same for an id. There are none if the context has no such message."""
+        return await find_named(self.histories, self.ref.replica, self.ref.context, name)
+
     async def steps(self, first: int, last: int) -> list[Stored]:
         """Return the finished messages of turns from `first` to `last`, on the branch of `last`."""
         branch = Branch(self.ref.meta.tree.branch(last).between(first, last))
         found = [each async for each in self._after(branch, first - 1)]
-        return [each for each in found if each.marks.turn and not each.marks.is_unfinished]
+        steps = [each for each in found if each.marks.turn and not each.is_erased]
+        return [each for each in steps if not each.marks.is_unfinished]
 
     async def calls(self, turn: Turn) -> list[ToolCall]:
         """Return the tool calls of a turn that have no result yet, in the model's order."""
@@ -193,16 +101,14 @@ class StoredAnswers:
 
     async def results_after(self, seq: int) -> list[NewMessage]:
         """Return the results of the tools that were running when the question `seq` arrived."""
-        meta, results = self.ref.meta, []
+        meta, copier, results = self.ref.meta, Copier(self.ref), []
         async with aclosing(self._after(meta.branch, seq)) as messages:
             async for message in messages:
                 had_content = message.has_content or message.is_erased
                 if (message.role == "assistant" and had_content) or seq not in meta.branch:
                     break
                 if result_ids(message.parts) and meta.is_visible(message.seq):
-                    # An erasure finds the copy by its id.
-                    id = next_copy_id(self.ref.replica, self.ref.context, message.name)
-                    results.append(replace(with_marks(message.as_new(), {}), id=id))
+                    results.append(with_marks(copier.copy(message), {}))
         return results
 
     async def is_hidden_or_erased(self, seq: int) -> bool:
@@ -257,7 +163,7 @@ class StoredAnswers:
         """Return the copy of a question that a regeneration has made, if that has replaced it."""
         ref = self.ref
         if question.seq not in ref.meta.branch:
-            for seq in find_copies(ref.replica, ref.context, question.name):
+            for seq in await self.copies(question.seq):
                 if seq in ref.meta.branch:
                     return await self.message(seq)
         return question
@@ -266,7 +172,7 @@ class StoredAnswers:
         """Return the messages that were added to the active branch since the message `seq` of
         `answer`. None if that is not the newest answer there: all later messages belong to it."""
         name, added, turn = answer.newest.marks.turn, list[Stored](), self.ref.newest
-        if answer.newest.is_erased:  # It has lost its marks.
+        if answer.newest.is_erased:  # A tombstone from before 0.7 names no turn.
             name = answer.first.id
         if name is None or seq not in self.ref.meta.branch:
             return None
@@ -303,7 +209,7 @@ class StoredAnswers:
         it, and the others. Both lists have the window's order."""
         # An aside has the position of the message that it precedes, and comes first.
         positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
-        positions |= {each.seq: question_seq for each in added if KEPT in each.metadata}
+        positions |= {each.seq: question_seq for each in added if each.is_kept}
         ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
         before = [each for each in ordered if positions[each.seq] <= question_seq]
         return before, ordered[len(before) :]
@@ -316,7 +222,7 @@ class StoredAnswers:
                 if message.is_question and is_for_page(message.fields) and not message.is_erased:
                     known.add(message.id)
                     yield message
-                elif message.marks.turn not in known:
+                elif message.marks.turn not in known and not message.is_erased:
                     known.add(message.marks.turn)
                     yield await self.question(message.seq)
 
@@ -328,8 +234,9 @@ class StoredAnswers:
             return False
         async with aclosing(self._after(ref.meta.branch, seq)) as messages:
             async for message in messages:
-                if (name := message.marks.turn) is not None and not message.is_bare_stop:
-                    asked = find_copies(ref.replica, ref.context, name)
+                name = message.marks.turn
+                if name is not None and not (message.is_bare_stop or message.is_erased):
+                    asked = await self.named(name)
                     return any(
                         each < answer.first.seq and each in ref.meta.branch for each in asked
                     )
@@ -360,9 +267,9 @@ class StoredAnswers:
         end_seq, own = first.seq, first.marks.key
         if first.role != "assistant":
             return end_seq
-        async with aclosing(self._after(self._branch_through(end_seq), end_seq)) as messages:
+        async with aclosing(self.after(end_seq)) as messages:
             async for message in messages:
-                other = message.marks.key
+                other = None if message.is_erased else message.marks.key
                 if other == own and not message.is_question:
                     end_seq = message.seq
                 elif other or not own:  # Only a turn's answer goes on after a question.
@@ -395,9 +302,9 @@ class StoredAnswers:
         needed = []
         async with aclosing(self._after(meta.branch, seq)) as later:
             async for message in later:
-                if COPY not in message.name:
+                if (copies := await self.copies(message.seq))[0] == message.seq:
                     return 0
-                needed.append(find_copies(self.ref.replica, self.ref.context, message.name))
+                needed.append(copies)
         # The branch that the user has left last comes first. It need not have the newest answer.
         ends = [*siblings, *[head for head, _ in meta.tree.left]][-VARIANTS_MAX:]
         for end in reversed(ends):
@@ -425,28 +332,31 @@ class StoredAnswers:
     async def answer(self, question: Stored, through: int) -> Answer:
         """Return the answer to a question, on the active branch if that has the message `through`,
         and otherwise on the newest branch that has it."""
-        asked, branch = Question(question.seq, question.name), self._branch_through(through)
-        search = _Search(question, Answer(asked, asked), {asked.id: asked})
+        branch = self._branch_through(through)
+        answer = await self._search(question, branch)
+        if answer.messages and older.may_be_of_any_answer(answer.messages[0].fields):
+            later = await self._search(question, branch, skips_tombstones=True)
+            is_named = bool(later.messages) and later.messages[0].marks.turn is not None
+            if is_named and later.first.seq <= question.seq:
+                return later
+        return answer
+
+    async def _search(
+        self, question: Stored, branch: Branch, *, skips_tombstones: bool = False
+    ) -> Answer:
+        asked = Question(question.seq, question.name)
+        search = Search(question, Answer(asked, asked), {asked.id: asked})
         async with aclosing(self._after(branch, asked.seq)) as messages:
             async for message in messages:
                 is_first = not search.answer.messages
+                if is_first and skips_tombstones and older.may_be_of_any_answer(message.fields):
+                    continue
                 if is_first and 0 < await self._aside_question(message) <= asked.seq:
                     continue
                 search.note(message)
                 if search.answer.ending:
                     break
         return search.answer
-
-    async def whole_answer(self, seq: int) -> list[Stored]:
-        """Return all messages of the answer that has message `seq` or answers it, however many."""
-        answer = await self.answer(await self.question(seq), seq)
-        if not answer.messages:
-            return []
-        name, last_seq = answer.newest.marks.turn, answer.newest.seq
-        if name is None:
-            return [*answer.messages]
-        ranges = self.ref.meta.tree.branch(last_seq).between(answer.first.seq, last_seq)
-        return [each for each in await self.within(ranges) if each.marks.turn == name]
 
     async def _aside_question(self, message: Stored) -> int:
         """Return the seq before which the window shows a message without a turn, or 0. Such a
@@ -485,59 +395,6 @@ class StoredAnswers:
         if not rows:
             raise not_found(context.id)
         return [Stored.decode(body) for _, body in with_patches(replica, context, rows)]
-
-
-@dataclass(slots=True)
-class _Search:
-    """Picks a question's answer from the messages after it, among which other turns may stand."""
-
-    question: Stored
-    answer: Answer
-    questions: dict[str, Question]
-    """The question and those after it, by id. A turn that answers any of them answers the first."""
-    name: str | None = None
-    """The mark `turn` of the answer's messages. None if they were appended without a turn."""
-    foreign: set[str] = field(default_factory=set)
-    """The ids of the questions from the first of another person on. Their turns are not its own."""
-
-    def note(self, message: Stored) -> None:
-        answer, name = self.answer, message.marks.turn
-        # In answers that release 0.3 stored, the name of a regeneration follows the question's id.
-        id = message.marks.question_id or ""
-        asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
-        if name is None and message.is_hidden and not self.question.is_hidden:
-            return  # No model reads it, so it is neither a question nor an answer.
-        if name is None and message.metadata.get(KEPT) is True:
-            return  # It only repeats a call of a withdrawn answer.
-        if message.is_question and asked is None and name is None and self._is_foreign(message):
-            self.foreign.add(message.name)
-        elif name in self.foreign:
-            answer.is_superseded |= message.has_content
-        elif message.is_question and asked is None:
-            self.questions[message.name] = last = Question(message.seq, message.name)
-            answer.last = answer.last if answer.messages else last
-        elif not answer.messages:
-            if asked is not None or (name is None and message.role == "assistant"):
-                self.name, answer.start_seq = name, message.seq
-                if asked is not None and name is not None:
-                    answer.first = self.questions.get(name, Question(answer.first.seq, name))
-                    answer.last = asked
-                answer.add(message)
-        elif name == self.name or (message.is_erased and message.role != "user"):
-            if asked is not None and asked != answer.last:
-                answer.start_seq, answer.last = message.seq, asked
-            answer.add(message)
-        elif name is not None:
-            # A question that was stopped while it waited leaves only an ending in another turn.
-            is_mark = message.marks.ending is not None and not message.has_content
-            answer.is_superseded |= not is_mark
-        elif result_ids(message.parts) and len(self.questions) > 1:
-            # An edit has stopped the turn, and has taken its results to this branch.
-            answer.is_superseded = True
-
-    def _is_foreign(self, message: Stored) -> bool:
-        is_known = not (message.is_erased or self.question.is_erased)
-        return bool(self.foreign) or (is_known and senders.is_foreign(message, self.question))
 
 
 def _content(role: str, parts: object, file_key: str) -> bytes:

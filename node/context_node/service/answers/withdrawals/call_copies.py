@@ -15,7 +15,7 @@ from context_node.state.shard.branches import Branch
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.turns import Turn
 from context_windows.messages.audience import AUDIENCE
-from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, part_kind
+from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, describe_part, part_kind
 from context_windows.preparation.new_messages import NewMessage, Part
 
 NOTE: Final = "The app has withdrawn an earlier answer, so it is left out of this chat."
@@ -36,8 +36,8 @@ def needs_note(answer: Sequence[Stored], branch: Branch, *, has_question: bool) 
     return any(map(tool_parts_of, answer)) or (has_question and answer[-1].seq in branch)
 
 
-def is_cleared(answer: Sequence[Stored], hiding: Hiding) -> bool:
-    return answer[-1].seq <= hiding.cleared_seq
+def uncleared(answer: Sequence[Stored], hiding: Hiding) -> list[Stored]:
+    return [message for message in answer if message.seq > hiding.cleared_seq]
 
 
 def has_branched(
@@ -64,20 +64,29 @@ def note_id(answer: Sequence[Stored]) -> str:
     return f"withdrawn-{answer[0].seq}"
 
 
-def note(id: str) -> NewMessage:
-    return NewMessage("system", [{"type": "text", "text": NOTE}], {KEPT: True}, id=id)
+def note(id: str, origin_seq: int) -> NewMessage:
+    """Return the note. `origin_seq` is the first that the answer has got, or 0."""
+    parts = [{"type": "text", "text": NOTE}]
+    return NewMessage("system", parts, {KEPT: True}, id=id, copy_of=origin_seq)
 
 
-def without_words(answer: Sequence[Stored], copy_id: Callable[[str], str]) -> list[NewMessage]:
-    """Return an answer's calls and results for the model. `copy_id` gives the id for a copy of the
-    message with a name, by which an erasure finds that copy."""
+def without_words(
+    answer: Sequence[Stored], present: Sequence[Stored], copy: Callable[[Stored], NewMessage]
+) -> list[NewMessage]:
+    """Return an answer's calls and results for the model, but for those that the copies `present`
+    on its branch have already, as from another attempt at the answer."""
+    known = {_call_id(part) for message in present for part in tool_parts_of(message)}
     metadata, copies = {AUDIENCE: "model", KEPT: True}, []
     for message in answer:
-        if parts := tool_parts_of(message):
-            id = copy_id(message.name)
-            copy = NewMessage(message.role, parts, metadata, id=id, file_key=message.file_key)
-            copies.append(copy)
+        if parts := [part for part in tool_parts_of(message) if _call_id(part) not in known]:
+            bare = replace(copy(message), parts=parts, metadata=metadata, source=None, hidden=False)
+            # A fork may lack its origin, so it says itself whose answer it comes from.
+            copies.append(replace(bare, step_of=bare.step_of and replace(bare.step_of, kept=True)))
     # A call whose result is erased must not look as if it had still to run.
     unanswered = calls.open_calls((), [part for each in copies for part in each.parts])
     results = [calls.result_for(id, "unknown") for id in unanswered]
     return [*copies, *[replace(each, metadata=metadata, open=False) for each in results]]
+
+
+def _call_id(part: Part) -> str | None:
+    return describe_part(part, 0).call_id

@@ -8,10 +8,10 @@ from typing import Literal
 
 from context_node.service.answers.content import senders
 from context_node.service.answers.content.messages import Stored
-from context_node.state.api.marks import KEPT
 from context_node.state.api.turns import Withdrawing
 from context_node.state.shard.turns import Turn
 from context_windows.messages.audience import is_for_page
+from context_windows.window.items import SYSTEM_ROLES
 
 Action = Literal["nothing", "interrupt", "forget_writer", "close_draft"]
 """What a withdrawal does to the newest turn.
@@ -23,9 +23,16 @@ Action = Literal["nothing", "interrupt", "forget_writer", "close_draft"]
 """
 
 
-def takes_question(how: Withdrawing, named_seq: int, question: Stored) -> bool:
+def is_withdrawable(message: Stored) -> bool:
+    """Whether a message is a question or a part of an answer, and no instruction or note."""
+    is_instruction = message.role in SYSTEM_ROLES and message.marks.turn is None
+    return not (is_instruction or message.is_kept)
+
+
+def takes_question(how: Withdrawing, named: Stored) -> bool:
     """Unless the request says otherwise, a question is rejected only if it is named itself."""
-    return question.seq == named_seq if how.with_question is None else how.with_question
+    is_named = named.is_question and named.marks.turn is None
+    return is_named if how.with_question is None else how.with_question
 
 
 def needs_mark(message: Stored, reason: str) -> bool:
@@ -60,7 +67,7 @@ def rejected_with(question: Stored, earlier: Sequence[Stored]) -> list[Stored]:
 
 
 def _is_said(message: Stored) -> bool:
-    is_read = not (message.is_hidden or KEPT in message.metadata)
+    is_read = not (message.is_hidden or message.is_kept)
     return message.role == "assistant" and message.has_content and is_read
 
 

@@ -6,7 +6,7 @@ completes a withdrawal that was interrupted.
 """
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -14,14 +14,17 @@ from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.answers.shared.whole_answers import whole_answer, with_other_attempts
 from context_node.service.answers.withdrawals import withdrawal_rules
 from context_node.service.answers.withdrawals.kept_calls import KeptCalls
-from context_node.service.lookups import find_context, find_seq
+from context_node.service.lookups import Tenants, find_context, find_seq
+from context_node.service.privacy.descendants import Descendant, Descendants
 from context_node.service.routing import On, Operations, write
-from context_node.state.api.errors import Unprocessable
+from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Unprocessable
 from context_node.state.api.requests import MessageName, PatchMetadata
 from context_node.state.api.turns import Withdrawing
 from context_node.state.apply.checks import check_active
+from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.turns import WAITING_MAX
 from context_windows.messages.audience import WITHDRAWN
 
@@ -29,21 +32,37 @@ from context_windows.messages.audience import WITHDRAWN
 @dataclass(kw_only=True, eq=False)
 class WithdrawnAnswers(Operations):
     log: TurnLog
+    descendants: Descendants
+    tenants: Tenants
 
     @write(On.SHARD_LEADER)
     async def withdraw(self, context_id: str, name: MessageName, how: Withdrawing) -> list[int]:
-        """Withdraw the answer that has the message `name`, or that answers it. Returns the seqs of
-        all messages that no model reads any more."""
+        """Withdraw the answer that has the message `name`, or that answers it, also in the owner's
+        forks. Returns the seqs of all messages that no model reads any more."""
         async with self.write_locks.hold(context_id):
             replica, context = await find_context(self.shards, context_id)
-            check_active(context)
-            ref, seq = ContextRef(replica, context_id), find_seq(replica, context, name)
-            question = await StoredAnswers(self.log.histories, ref).question(seq)
-            rejected = [question] if withdrawal_rules.takes_question(how, seq, question) else []
+            ref = ContextRef(replica, context_id)
+            history = StoredAnswers(self.log.histories, ref)
+            if not how.is_inherited:
+                check_active(context)
+            elif isinstance(name, int) and context.meta.tree.omits(name):
+                name = next(iter(await _unkept_copies(history, name)), name)
+            seq = find_seq(replica, context, name)
+            if not withdrawal_rules.is_withdrawable(named := await history.message(seq)):
+                raise Unprocessable(
+                    f"The message {name} is no question, and no part of an answer. To take it from"
+                    " the model, hide it.",
+                    field="message",
+                )
+            takes_question = withdrawal_rules.takes_question(how, named)
+            rejected = [await history.question(seq)] if takes_question else []
             seqs = await self._withdraw(ref, seq, how.reason, rejected)
-            if not seqs:
-                raise Unprocessable(f"The question {name} has no answer.", field="message")
+        if how.is_inherited:
             return seqs
+        if not seqs:
+            raise Unprocessable(f"The question {name} has no answer.", field="message")
+        await self._reach_forks(context_id, seqs, how.reason)
+        return seqs
 
     @asynccontextmanager
     async def by_writer(
@@ -60,19 +79,50 @@ class WithdrawnAnswers(Operations):
         finally:  # A stop may have come first.
             check_active(ref.context)
             questions = await self._questions(ref, seq, how)
-            await self._withdraw(ref, seq, how.reason, questions)
+            seqs = await self._withdraw(ref, seq, how.reason, questions)
+            await self._reach_forks(ref.id, seqs, how.reason)
+
+    async def _reach_forks(self, context_id: str, seqs: Sequence[int], reason: str) -> None:
+        """Withdraw in each of the owner's forks what it has inherited of these messages. Raises
+        `OutcomeUnknown` after trying all, if one fails."""
+        taken, how = {context_id: {*seqs}}, Withdrawing(reason, None, is_inherited=True)
+
+        async def withdraw_in(fork: Descendant) -> None:
+            done = taken.setdefault(fork.id, set())
+            for seq in sorted(fork.inherited_of(taken)):
+                if seq not in done:
+                    # The fork lacks this branch, or is deleted and still follows the rules of 0.6.
+                    with suppress(MessageNotFound, ContextTombstoned):
+                        done.update(await self.withdraw(fork.id, seq, how))
+
+        prefix = self.tenants.of(context_id)
+        (await self.descendants.for_each_own(context_id, prefix, withdraw_in)).require_complete()
 
     async def _withdraw(
         self, ref: ContextRef, seq: int, reason: str, questions: Sequence[Stored]
     ) -> list[int]:
-        await self._mark(ref, seq, reason)  # No page gets another word.
-        await self.write_locks.repeat(ref.id, partial(self._stop, ref, seq))
-        answer = await self._mark(ref, seq, reason)
-        for question in questions:
+        """Withdraw the answer that has message `seq` or answers it, and reject `questions`."""
+        history = StoredAnswers(self.log.histories, ref)
+        copies = sorted({copy for each in questions for copy in await history.copies(each.seq)})
+        # A regeneration has copied a question that waited, and each branch has answered its own.
+        asked = {*copies} - {each.seq for each in questions}
+        named = [seq, *sorted(asked - {seq})]
+        taken = {each: await history.message(each) for each in copies}
+        for each in named:
+            await self._mark(ref, each, reason)  # No page gets another word.
+        with suppress(ContextTombstoned):  # The deletion has stopped its turn.
+            for each in named:
+                await self.write_locks.repeat(ref.id, partial(self._stop, ref, each))
+        for question in taken.values():
             await self._patch(ref, question, reason)
-        seqs = [each.seq for each in (*questions, *answer)]
+        for each in named:
+            taken |= {step.seq: step for step in await self._mark(ref, each, reason)}
+        seqs = sorted(each.seq for each in taken.values() if not each.is_erased)
         await self.log.writes.hide_all(ref.id, seqs)
-        await KeptCalls(self.log, ref).add(answer, has_question=not questions)
+        with suppress(ContextTombstoned):  # After a restore, its next turn adds the calls.
+            for each in named:
+                answer = await whole_answer(history, each)
+                await KeptCalls(self.log, ref).add(answer, has_question=not questions)
         return seqs
 
     async def _questions(self, ref: ContextRef, seq: int, how: Withdrawing) -> list[Stored]:
@@ -92,16 +142,25 @@ class WithdrawnAnswers(Operations):
         return withdrawal_rules.rejected_with(last, asked)
 
     async def _mark(self, ref: ContextRef, seq: int, reason: str) -> list[Stored]:
-        """Take an answer off all pages, and return its messages."""
-        answer = await StoredAnswers(self.log.histories, ref).whole_answer(seq)
+        """Take an answer off all pages, and return its messages on all branches."""
+        answer = await self._messages(ref, seq)
         for message in reversed(answer):
             await self._patch(ref, message, reason)
         return answer
 
+    async def _messages(self, ref: ContextRef, seq: int) -> list[Stored]:
+        history = StoredAnswers(self.log.histories, ref)
+        return await with_other_attempts(history, await whole_answer(history, seq))
+
     async def _patch(self, ref: ContextRef, message: Stored, reason: str) -> None:
-        if withdrawal_rules.needs_mark(message, reason):
-            patch = PatchMetadata({WITHDRAWN: reason})
+        if not withdrawal_rules.needs_mark(message, reason):
+            return
+        patch = PatchMetadata({WITHDRAWN: reason}, is_removal=True)
+        try:
             await self.log.writes.patch_message_metadata(ref.id, message.seq, patch)
+        except Unprocessable:  # An erasure does not wait for the context's lock.
+            if message.seq not in erased_seqs(ref.meta.history.erasures):
+                raise
 
     async def _stop(self, ref: ContextRef, seq: int) -> None:
         """Stop the turn if it is this answer's, or drop its question if that still waits."""
@@ -110,7 +169,7 @@ class WithdrawnAnswers(Operations):
         if any(each.seq == seq for each in turn.waiting):
             await self.log.drop_question(ref, seq)
             return
-        answer = await StoredAnswers(self.log.histories, ref).whole_answer(seq)
+        answer = await self._messages(ref, seq)
         match withdrawal_rules.action_for(turn, answer):
             case "interrupt":
                 await self.log.interrupt(ref, "stopped")
@@ -122,6 +181,10 @@ class WithdrawnAnswers(Operations):
                 await self.log.close_draft(ref)
             case "nothing":
                 pass
+
+
+async def _unkept_copies(history: StoredAnswers, seq: int) -> list[int]:
+    return [each for each in await history.copies(seq) if not (await history.message(each)).is_kept]
 
 
 def _newest_seq(ref: ContextRef, token: str) -> int:

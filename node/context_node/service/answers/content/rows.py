@@ -13,7 +13,7 @@ from context_node.state.api.marks import MARKS, AnswerKey, Marks, Outcome
 from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.formats.writing.grouping import shown_pieces
 from context_windows.messages import parts as kinds
-from context_windows.messages.audience import is_for_page
+from context_windows.messages.audience import WITHDRAWN, is_for_page
 from context_windows.messages.file_fields import stub_in
 from context_windows.messages.media import UNKNOWN_TYPE, Media
 from context_windows.messages.outputs import text_and_media
@@ -67,6 +67,10 @@ class Row:
         return self.marks.is_unfinished
 
     @property
+    def is_withdrawn(self) -> bool:
+        return type(self.metadata.get(WITHDRAWN)) is str
+
+    @property
     def is_question(self) -> bool:
         return self.role == "user" and bool(self.parts)
 
@@ -93,7 +97,8 @@ def read_row(
         id=name_of(stored),
         role=stored["role"],
         metadata=stored["metadata"],
-        marks=Marks.of(stored["metadata"]),
+        # A page shows no tombstone as a step, so that an erased answer leaves no empty one.
+        marks=Marks.of({}) if stored.get("erased") else Marks.of_message(stored),
         time=stored["inserted_at"],
         is_hidden=bool(stored.get("hidden")),
         is_ui=begins_step or stored.get("source", {}).get("format") == "ai-sdk",
