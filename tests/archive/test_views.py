@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -11,10 +11,18 @@ import asyncpg
 import pytest
 
 from formats.conversations import DIALECTS, conversations, is_models
+from support.api.turn_calls import MODEL, Talk
 from support.archive import archive_calls
 from support.archive.archive_rows import query, until_found
 from support.archive.archived_nodes import archived_node
-from support.archive.view_checks import MANUAL, QUESTIONS, assert_views_agree, question
+from support.archive.view_checks import (
+    MANUAL,
+    QUESTIONS,
+    assert_answers_agree,
+    assert_views_agree,
+    question,
+)
+from support.backups.moves import previous_level
 from support.gateway.gateways import running_gateway, user
 from support.gateway.model_server import running_model
 from support.machine.effort import seeds
@@ -126,6 +134,29 @@ async def test_hosted_tools_and_text_that_jsonb_refuses_are_there(dsn: str, tmp_
     assert texts == [("a\ufffd\ufffd\\u0000",)]
 
 
+@pytest.mark.parametrize("level", [nullcontext, previous_level])
+async def test_a_bad_rating_has_the_text_of_its_whole_answer(dsn: str, tmp_path: Path, level):
+    async with serving(tmp_path, dsn) as (one, archived):
+        chat = Talk(one)
+        with level():
+            await chat.ask("Q")
+            await chat.use_tool("Q", "Found")
+            await chat.write("Q", MODEL.answer("Broken"), ending="failed")
+            await chat.talk("Q", "It is 42.", token="retry")
+            await chat.append(*MODEL.answer("This is the staff."))
+        shown = (await chat.call("GET", "/ui/messages"))["messages"][1]["id"]
+        await chat.call("PATCH", f"/messages/by-id/{shown}/metadata", metadata={"rating": "down"})
+        await archived()
+        await assert_answers_agree(one.api, dsn, "chat")
+
+    assert await query(dsn, question("rated down")) == [("chat", 2, "It is 42.")]
+    assert await query(dsn, "SELECT seqs, ending FROM contextstore.answers ORDER BY seq") == [
+        ([2, 3, 5], "completed"),
+        ([4], "failed"),
+        ([6], None),
+    ]
+
+
 async def test_parallel_calls_with_one_id_get_their_own_results(dsn: str, tmp_path: Path) -> None:
     call, result, _ = TURNS["openai"]
     messages = [call | {"tool_calls": call["tool_calls"] * 2}, result, result | {"content": "B"}]
@@ -165,7 +196,10 @@ async def test_the_views_agree_with_the_api(dsn: str, tmp_path: Path, dialect: s
                     case 3:
                         patch = {"metadata": {"rating": "down", "model": None}}
                         await one.ask("PATCH", f"{path}/messages/{last}/metadata", patch)
+            whole, body = f"whole-{conversation.seed}", {"messages": conversation.messages}
+            await one.ask("POST", f"/contexts/{whole}/messages?create=true&format={dialect}", body)
             await archived()
+            await assert_answers_agree(one.api, dsn, whole)
             for name, seq in copied.items():
                 await assert_views_agree(one.api, dsn, name, seq)
 

@@ -67,6 +67,19 @@ async def assert_views_agree(api: Api, dsn: str, context_id: str, copied_seq: in
     ] == list(_calls(own, active))
 
 
+async def assert_answers_agree(api: Api, dsn: str, context_id: str) -> None:
+    """The view has the answers of the chat's page. A page leaves out steps without content."""
+    shown = (await api.get(f"/v1/contexts/{context_id}/ui/messages?limit=1000")).json["messages"]
+    positions = [each["metadata"]["stored"] for each in shown if each["role"] == "assistant"]
+    archived_seq = (await api.get(f"/v1/contexts/{context_id}")).json["archived_seq"]
+    expected = [at.get("seqs", [at["seq"]]) for at in positions if at["seq"] <= archived_seq]
+    statement = "SELECT seqs FROM contextstore.answers WHERE context_id = $1 AND is_active"
+    rows = await query(dsn, f"{statement} ORDER BY seq", context_id)
+    on_page = {seq for seqs in expected for seq in seqs}
+    found = [[seq for seq in seqs if seq in on_page] for (seqs,) in rows]
+    assert [*filter(None, found)] == expected, (found, expected)
+
+
 def _is_hosted(part: dict[str, Any]) -> bool:
     kind = part["type"]
     is_call = kind != "tool_call" and kind.endswith(("_call", "_tool_use"))

@@ -79,9 +79,7 @@ class Provider:
         poison = [word for word in words if word in self._poison]
         if refusal is FILTER and len(poison) == 1 and poison[0] in self.refused:
             later = words[words.index(poison[0]) + 1 :]
-            is_pinned = poison[0] in windows.sent_pinned or windows.pinned.intersection(
-                chat.now.seqs_of(poison[0])
-            )
+            is_pinned = windows.pinned.intersection(chat.now.seqs_of(poison[0]))
             # A reply of the staff counts as an answer to it.
             since = chat.now.messages[chat.now.seqs_of(poison[0])[0] :]
             if later == [writer.question] and not (is_pinned or of_kind(words_of(since), "s")):

@@ -242,6 +242,86 @@ _ONLY_CURRENT: Final = "".join(
     )
 )
 
+# These rules mirror `service/answers/content/groups.py`. A test compares the view with the pages.
+_ANSWERS: Final = r"""
+    CREATE VIEW {schema}._steps AS
+    SELECT
+        context_id, seq, user_id, inserted_at, is_active, is_copy, body, metadata, role, is_result,
+        role = 'user' AND NOT is_result AS is_question,
+        CASE
+            WHEN body ? 'step_of' THEN body->'step_of'
+            -- Before 0.7, only the metadata named a message's answer.
+            WHEN jsonb_typeof(body->'metadata'->'turn') = 'string' THEN jsonb_strip_nulls(
+                jsonb_build_object(
+                    'turn', body->'metadata'->'turn', 'joined', body->'metadata'->'joined',
+                    'regenerate', body->'metadata'->'regenerate'
+                )
+            )
+        END AS step_of,
+        coalesce(
+            body->'source'->>'format' = 'ai-sdk' OR body->'parts'->0->>'type' = 'step-start', false
+        ) AS is_ui,
+        is_result OR coalesce(body->'parts'->-1->>'type' ~ '^tool|_call$|tool_use$|^reasoning$'
+            OR body->'parts'->-1->>'type' LIKE '%thinking', false) AS is_interim
+    FROM {schema}._message_bodies
+    LEFT JOIN (
+        SELECT context_id, incarnation, seq, metadata AS patch FROM {schema}.patched_metadata
+    ) AS patches USING (context_id, incarnation, seq),
+    LATERAL (
+        SELECT
+            role = 'tool' OR body->'parts' @> '[{{"type": "tool_result"}}]' AS is_result,
+            body->'metadata' || coalesce(patch, '{{}}') AS metadata
+    ) AS read
+    WHERE role IN ('user', 'assistant', 'tool') AND NOT body ? 'erased'
+        AND coalesce(metadata->>'audience', 'both') IN ('both', 'page');
+
+    CREATE VIEW {schema}.answers AS
+    WITH marked AS (
+        SELECT
+            context_id, seq, user_id, inserted_at, is_active, is_copy, step_of, is_question, side,
+            metadata->>'ending' AS ending, metadata->>'rating' AS rating,
+            metadata->>'withdrawn' IS NOT NULL AS is_withdrawn,
+            (
+                SELECT string_agg(nullif(coalesce(part->>'text', part->>'transcript'), ''), E'\n')
+                FROM jsonb_array_elements(body->'parts') AS part
+                WHERE role = 'assistant' AND part->>'type' IN ('text', 'audio', 'output_audio')
+            ) AS text,
+            CASE
+                -- A retry has left this ending behind, so it is an attempt of its own.
+                WHEN step_of IS NOT NULL THEN metadata->>'ending' IS NOT NULL
+                    AND lead(seq) OVER steps IS NOT NULL
+                -- Without a turn, a message goes on from a call, a result or reasoning.
+                ELSE NOT coalesce(
+                    NOT (is_question OR lag(is_question) OVER steps)
+                        AND (is_active OR NOT body ? 'parent')
+                        AND (is_result OR lag(is_interim AND NOT is_ui) OVER steps AND NOT is_ui),
+                    false
+                )
+            END AS is_apart
+        FROM {schema}._steps,
+            LATERAL (SELECT step_of IS NULL AND is_active AS side) AS branch
+        WINDOW steps AS (PARTITION BY context_id, step_of, side ORDER BY seq)
+    ), numbered AS (
+        SELECT *, CASE
+            WHEN step_of IS NULL THEN max(seq) FILTER (WHERE is_apart)
+                OVER (PARTITION BY context_id, step_of, side ORDER BY seq)
+            WHEN is_apart THEN seq
+        END AS number
+        FROM marked
+    )
+    SELECT
+        context_id, min(seq) AS seq, user_id,
+        min(inserted_at) AS created_at,
+        array_agg(seq ORDER BY seq) AS seqs,
+        string_agg(text, E'\n' ORDER BY seq) AS text,
+        (array_agg(ending ORDER BY seq DESC))[1] AS ending,
+        (array_agg(rating ORDER BY seq DESC) FILTER (WHERE rating IS NOT NULL))[1] AS rating,
+        bool_or(is_withdrawn) AS is_withdrawn,
+        bool_and(is_active) AS is_active,
+        bool_and(is_copy) AS is_copy
+    FROM numbered WHERE NOT is_question GROUP BY context_id, user_id, step_of, number;
+"""
+
 STEPS: Final = (
     _TABLES,
     _MESSAGE_BODIES,
@@ -251,6 +331,7 @@ STEPS: Final = (
     _TOOL_CALLS,
     _USAGE,
     _ONLY_CURRENT,
+    _ANSWERS,
 )
 """The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
 number already run is stored as `view_steps` in the `meta` table."""
