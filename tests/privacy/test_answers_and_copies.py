@@ -2,11 +2,13 @@
 
 import json
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from context_node.service.older_data import messages as older
+from context_node.state.api.errors import Unavailable
 from support.api.fork_calls import holders, share
 from support.api.turn_calls import MODEL, Talk
 from support.backups.moves import Move, after_import, command, previous_level
@@ -198,6 +200,33 @@ async def test_an_erasure_reaches_the_forks_that_have_only_a_copy(move: Move) ->
 
         assert await holders(one) == set()
         assert await Talk(one, "fourth").page() == ["Q", "Four."]
+
+
+@pytest.mark.parametrize("level", [nullcontext, previous_level])
+async def test_a_repeated_erasure_of_an_answer_takes_all_steps_from_a_fork_that_was_away(
+    tmp_path: Path, monkeypatch, level
+) -> None:
+    async with served(tmp_path) as one:
+        with level():
+            await Talk(one).ask("Q")
+            await Talk(one).use_tool("Q", "swordfish")
+            await Talk(one).write("Q", MODEL.answer("It is swordfish."))
+            await share(one, "chat", "away")
+        erasures, path = one.node.service.erasures, "/v1/contexts/chat/messages/by-id/seq-2"
+        erase = erasures.erase_message
+
+        async def erase_unless_away(id: str, *more: object) -> object:
+            if id == "away":
+                raise Unavailable("Its shard has no leader.")
+            return await erase(id, *more)
+
+        with monkeypatch.context() as patched:
+            patched.setattr(erasures, "erase_message", erase_unless_away)
+            assert (await one.api.call("DELETE", path)).status == 503
+        assert await holders(one) == {"away"}
+
+        assert (await one.api.call("DELETE", path)).status == 200
+        assert await holders(one) == set()
 
 
 async def test_new_data_needs_no_guess(move: Move, request, monkeypatch) -> None:

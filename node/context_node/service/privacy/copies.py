@@ -60,8 +60,16 @@ class Copies:
             on_progress()
             return result
 
+        # An earlier call may have erased other steps of the answer here, and failed in a fork.
+        # Their tombstones need not show that they belong to this erasure, so all are passed on.
+        earlier: dict[str, set[int]] = {}
+
         async def erase_in_fork(fork: Descendant) -> None:
-            for seq in sorted(fork.inherited_of(erased), reverse=True):
+            if not earlier:
+                earlier[context_id] = {*await self.erasures.erased_in(context_id)} - {0}
+            earlier[fork.id] = {*await self.erasures.erased_in(fork.id)} - {0}
+            missed = fork.inherited_of(earlier) - earlier[fork.id]
+            for seq in sorted(fork.inherited_of(erased) | missed, reverse=True):
                 # A fork of another branch never had the message.
                 with suppress(MessageNotFound):
                     await erase_one(fork.id, seq)
