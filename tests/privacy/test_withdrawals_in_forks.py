@@ -37,7 +37,7 @@ async def test_a_withdrawn_answer_leaves_the_owners_forks_and_keeps_its_calls(mo
         await Talk(one).withdraw(4)
 
         assert await showing(one) == {"eves"}
-        assert "Rude" not in str(await Talk(one, "link").call("GET", "/messages?visitor=true"))
+        assert "Rude" not in str(await Talk(one, "link").call("GET", "/messages?user="))
         assert (await Talk(one, "later").window()).count("Paid") == 1
         assert await Talk(one, "early").page() == ["Q", "Its own answer."]
         assert await Talk(one, "other-branch").page() == ["Q", "Another answer."]
