@@ -682,6 +682,7 @@ export interface components {
          *       or if the API key lacks the scope `read`.
          *     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
          *     - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
+         *     - `threads`: the ids of the chats whose LangGraph checkpoints may still have some of the text.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -692,6 +693,7 @@ export interface components {
             forks_complete: boolean;
             also_erased?: number[];
             advice?: string;
+            threads?: string[];
         };
         /**
          * ErasureResponse

@@ -856,6 +856,7 @@ export class Context {
     return {
       ...erased,
       forks: forks.map((id) => id.slice(prefix.length)),
+      ...(erased.threads && { threads: erased.threads.map((id) => id.slice(prefix.length)) }),
       forks_complete: erased.forks_complete && forks.length === erased.forks.length,
     };
   }

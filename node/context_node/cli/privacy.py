@@ -195,6 +195,10 @@ def erase_message_command(context_id: str, seq: int, url: str, key: str | None, 
     click.echo(f"Erased message {seq}.")
     if erased["forks"]:
         click.echo("\n  ".join(["These forks may still have a copy of it:", *erased["forks"]]))
+    if threads := erased.get("threads"):
+        click.echo(
+            "\n  ".join(["The checkpoints of these LangGraph threads may keep it:", *threads])
+        )
     if not erased["forks_complete"]:
         click.echo(
             "Not all forks could be listed. This request finds them:"

@@ -47,6 +47,7 @@ from context_node.service.privacy.descendants import Descendants
 from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
+from context_node.service.privacy.threads import Threads
 from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.profiles import Profiles
 from context_node.service.reads.ledger import Ledger
@@ -144,13 +145,11 @@ class Service:
         )
         self.feature_level = feature_level
         self.tenants = Tenants()
-        # Cleanups and erasures call each other, so the lambda looks up `self.erasures` late.
+        # Cleanups and erasures call each other, so the lambda looks up `self.threads` late.
         self.quote_cleanups: QuoteCleanups = QuoteCleanups(
             **common,
             tenants=self.tenants,
-            erase_derived=lambda context_id, erased: self.erasures.erase_derived(
-                context_id, erased
-            ),
+            erase_derived=lambda context_id, erased: self.threads.erase_derived(context_id, erased),
         )
         settings = ContextSettings(
             write_locks=common["write_locks"],
@@ -214,13 +213,16 @@ class Service:
             random_bytes=random_bytes,
         )
         self.erasures = MessageErasures(**common, quote_cleanups=self.quote_cleanups, loader=loader)
+        self.threads = Threads(
+            **common, erasures=self.erasures, lists=self.lists, tenants=self.tenants
+        )
         self.descendants = Descendants(self.reads, self.lists, self.files, feature_level)
         self.closings: Closings = Closings(
             **common, descendants=self.descendants, feature_level=feature_level
         )
-        self.copies = Copies(self.erasures, self.descendants)
+        self.copies = Copies(self.erasures, self.descendants, self.threads)
         self.member_erasures = MemberErasures(
-            self.erasures, self.reads, self.lists, self.writes, self.descendants
+            self.erasures, self.reads, self.lists, self.writes, self.descendants, self.threads
         )
         self.appends = Appends(
             **common,
@@ -231,7 +233,7 @@ class Service:
             recaller=Recaller(searcher, others, histories, preparer, recall_timeout_s),
             settings=settings,
             defaults=defaults,
-            check_derived=self.erasures.check_derived,
+            check_derived=self.threads.check_appended,
         )
         turn_log = TurnLog(
             self.appends, self.writes, histories, self.answers, common["write_locks"]

@@ -168,7 +168,7 @@ def test_the_store_shows_one_chat_with_its_usage_and_settings(store: Store, chat
         ask(agent, chat_id, [HumanMessage("Hello")])
 
     assert [each.id for each in store.list(chat_id)] == [chat_id]
-    assert len([*store.list(chat_id, status="any")]) == 2
+    assert len([*store.list(chat_id, status="any")]) == 3
     history = [*store.context(chat_id).history()]
     assert [each["usage"]["input_tokens"] for each in history[1::2]] == [30, 30]
     assert [type(each) for each in history[0]["metadata"].values()] == [dict]

@@ -564,7 +564,8 @@ class ContextCalls:
         is_complete = body["forks_complete"] and len(forks) == len(body["forks"])
         derived = tuple(body.get("also_erased", ()))
         advice = body.get("advice", "")
-        return Erased(body["seq"], body["version"], forks, is_complete, derived, advice)
+        threads = tuple(id.removeprefix(self._prefix) for id in body.get("threads", ()))
+        return Erased(body["seq"], body["version"], forks, is_complete, derived, advice, threads)
 
     def delete(self, purge: bool, keep_forks: bool) -> Steps[None]:
         """Delete the context, if it exists. With `purge`, its messages are erased for good.

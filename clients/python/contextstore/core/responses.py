@@ -57,6 +57,9 @@ class Erased:
     the result of a tool that searches the chat's history."""
     advice: str = ""
     """What to do if the bucket of files may keep erased files. Otherwise empty."""
+    threads: tuple[str, ...] = ()
+    """The LangGraph threads whose checkpoints may still have some of the text. Only the
+    checkpointer's `delete_thread` removes it there."""
 
 
 @dataclass(frozen=True)

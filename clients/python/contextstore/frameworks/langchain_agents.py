@@ -9,7 +9,6 @@ the agent's list. To find that branch, we store with each message a hash of the 
 """
 
 import asyncio
-import json
 import mimetypes
 import posixpath
 import re
@@ -44,8 +43,9 @@ from contextstore.core.errors import Conflict, NotFound
 from contextstore.core.keywords import checked_keywords
 from contextstore.core.messages import JsonObject, encode, is_compressed, json_value
 from contextstore.core.responses import Window
-from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
+from contextstore.frameworks.blanks import blank_seqs
 from contextstore.frameworks.foreign import has_label
+from contextstore.frameworks.langchain_notes import ERASED, digest_of, json_of, note_for
 from contextstore.frameworks.langgraph import ContextStoreSaver
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.frameworks.model_calls import check_outside_answer, stale_seqs
@@ -58,12 +58,6 @@ example after an edit, so the suffix keeps the stored ids unique."""
 OWN_FIELD = "langgraph"
 """The metadata key under which each stored message has a hash of the conversation up to that point.
 The hash is used to find out how much of an agent's message list is already stored."""
-ERASED = "erased_digest"
-"""The `response_metadata` key under which an erased message keeps the hash of its original content.
-
-This integration detects edited messages by their hashes. Without the original hash, an erased
-message would look edited.
-"""
 BATCH_BYTES = 2 << 20
 """The approximate size of a batch of messages to append in one request. It is well below the
 server's default request limit, because the last message may overshoot it."""
@@ -167,7 +161,7 @@ class ContextStoreWindow(AgentMiddleware):
         model."""
         erased = _erased_ids(self._store, _thread_id())
         notes = [
-            _note_for(each)
+            note_for(each)
             for each in state["messages"]
             if each.id in erased and ERASED not in each.response_metadata
         ]
@@ -375,19 +369,6 @@ def _erased_ids(store: Store, thread_id: str) -> set[str]:
     return ids
 
 
-def _note_for(message: BaseMessage) -> BaseMessage:
-    """Return the placeholder for an erased message. It keeps the tool call ids, so that calls and
-    results still match."""
-    blank: JsonObject = {"content": ERASED_TEXT, "additional_kwargs": {}}
-    blank["response_metadata"] = {ERASED: _digest(_json_of(message)["data"])}
-    if isinstance(message, AIMessage):
-        calls = [{**call, "args": {}} for call in message.tool_calls]
-        blank |= {"tool_calls": calls, "invalid_tool_calls": []}
-    elif isinstance(message, ToolMessage):
-        blank["artifact"] = None
-    return message.model_copy(update=blank)
-
-
 def _save(
     chat: Context,
     messages: Sequence[BaseMessage],
@@ -439,13 +420,13 @@ def _stored(messages: Sequence[BaseMessage], skills: Container[str]) -> list[Jso
     for message in messages:
         if isinstance(message, AIMessage):
             calls |= {call["id"]: call for call in message.tool_calls}
-        value = _json_of(message)
+        value = json_of(message)
         data = value["data"]
         # The server takes a repeated id for a retry. Only some reducers prevent one.
         if data["id"] in ids:
             data["id"] = None
         ids.add(data["id"])
-        digest.update((message.response_metadata.get(ERASED) or _digest(data)).encode())
+        digest.update((message.response_metadata.get(ERASED) or digest_of(data)).encode())
         data |= _readable_fields(message)
         # The hash is nested in an object, because the console shows scalar fields under each
         # message.
@@ -526,17 +507,6 @@ def _skills(state: Mapping[str, Any]) -> set[str]:
     """Return the paths of the skill files (instructions that a model can load on demand) listed in
     the state of a deepagents agent."""
     return {each["path"] for each in state.get("skills_metadata") or ()}
-
-
-def _json_of(message: BaseMessage) -> JsonObject:
-    value: JsonObject = json_value(message)
-    value["data"].pop("artifact", None)  # It may be any object, and no model gets it.
-    return value
-
-
-def _digest(data: JsonObject) -> str:
-    text = json.dumps(json.loads(encode(data)), sort_keys=True)
-    return blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def _digest_in(message: Mapping[str, Any]) -> str:

@@ -8,6 +8,8 @@ before earlier checkpoints.
 
 Only a checkpoint's first message, of either kind, is given an id. When a checkpoint is loaded by
 reading backwards, that id shows that all of its outputs have been found.
+
+The chat messages in a state are stored in another context: see `checkpoint_messages.py`.
 """
 
 import asyncio
@@ -20,7 +22,7 @@ from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from hashlib import blake2b
 from itertools import islice
 from types import EllipsisType
@@ -43,6 +45,13 @@ from langgraph.checkpoint.base import (
 from contextstore.core.errors import Conflict, Deleted, InvalidRequest, NotFound
 from contextstore.core.keywords import checked_keywords
 from contextstore.frameworks import large_values
+from contextstore.frameworks.checkpoint_messages import (
+    STATE,
+    KnownMessages,
+    MessageBatch,
+    MessageReader,
+    links_message,
+)
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.policies import Policy
 from contextstore.store import Context, Store
@@ -50,6 +59,11 @@ from contextstore.store import Context, Store
 MARK = {"langgraph": "checkpoints", "memory": False}
 """The metadata of a context that holds LangGraph checkpoints rather than a chat. `memory: False`
 keeps its content from being quoted in the user's chats."""
+APART = {"messages_apart": True}
+"""The metadata of a context that was created for checkpoints without messages of their own. An
+erasure names each thread with another kind in its response."""
+MESSAGES = None
+"""Stands in place of a namespace for the context that holds a thread's messages."""
 THREAD_ID_START = re.compile(r"[A-Za-z0-9._:~@-]{0,100}")
 """Matches the leading characters of a LangGraph thread id that are safe to use in a context id."""
 FIRST_PAGE = 10
@@ -75,8 +89,11 @@ type Packed = list[Any]
 references]`.
 
 Large strings, such as images, are cut out of the data and stored separately. `references` lists the
-`[offset, id]` of each, so that it can be put back.
+`[offset, id]` of each, so that it can be put back. A fourth element says that the data has stubs in
+place of messages. It makes a client of 0.6 fail, which would take the stubs for the messages.
 """
+type Pack = Callable[[Any, str], Packed]
+"""Serializes a value. The second argument is the name of its channel, if it has one."""
 type Unpack = Callable[[Packed], Any]
 
 
@@ -86,6 +103,9 @@ class ContextStoreSaver(BaseCheckpointSaver):
     Each LangGraph thread gets one context for its checkpoints, plus one per subgraph namespace. The
     checkpoints are stored as messages that are never sent to a model. A large value, such as an
     image, is stored only once per thread.
+
+    The state's messages are stored apart from the checkpoints. Erasing a message in the chat with
+    the thread's id erases it in all checkpoints too, and leaves the rest of the state as it is.
 
     Checkpoints are kept until you call `delete_thread`. They are ordered by when they were saved.
     LangGraph's `DeltaChannel` is supported, but `TranscriptChannel` is not.
@@ -128,18 +148,16 @@ class ContextStoreSaver(BaseCheckpointSaver):
         new_versions: ChannelVersions,
     ) -> RunnableConfig:
         thread_id, namespace = _location(config)
-        values: dict[str, bytes] = {}
-        self._add(
-            config,
-            self._configured(config, namespace),
-            values,
-            {
+
+        def record(pack: Pack) -> Record:
+            return {
                 "id": checkpoint["id"],
                 "parent": get_checkpoint_id(config),
-                "checkpoint": self._packed(checkpoint, values),
-                "metadata": self._packed(get_checkpoint_metadata(config, metadata), values),
-            },
-        )
+                "checkpoint": pack(checkpoint, STATE),
+                "metadata": pack(get_checkpoint_metadata(config, metadata), ""),
+            }
+
+        self._add(config, partial(self._configured, config), record)
         self._known(thread_id).own_fields = {*self._own_metadata(config, namespace)}
         self._copy_metadata(thread_id)
         return _config(thread_id, namespace, checkpoint["id"])
@@ -151,22 +169,25 @@ class ContextStoreSaver(BaseCheckpointSaver):
         task_id: str,
         task_path: str = "",
     ) -> None:
-        values: dict[str, bytes] = {}
-        numbered = [
-            [WRITES_IDX_MAP.get(channel, number), channel, self._packed(value, values)]
-            for number, (channel, value) in enumerate(writes)
-        ]
-        task = {"task": task_id, "path": task_path, "writes": numbered}
+        def record(pack: Pack) -> Record:
+            numbered = [
+                [WRITES_IDX_MAP.get(channel, number), channel, pack(value, channel)]
+                for number, (channel, value) in enumerate(writes)
+            ]
+            task = {"task": task_id, "path": task_path, "writes": numbered}
+            return {"id": get_checkpoint_id(config), **task}
+
         # The configuration may be the one that `put` has returned, without the app's fields.
-        context = self._context(*_location(config))
-        self._add(config, context, values, {"id": get_checkpoint_id(config), **task})
+        self._add(config, partial(self._context, _location(config)[0]), record)
         if any(channel in WRITES_IDX_MAP for channel, _ in writes):  # No checkpoint may follow.
             self._copy_metadata(_location(config)[0])
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         location = _location(config)
         if not location[1]:  # A run begins. The thread may have been erased since the last one.
-            self._threads.pop(str(location[0]), None)
+            known = self._known(location[0])
+            with known.lock:
+                self._threads[str(location[0])] = _Thread(messages=known.messages.for_next_run())
         saved = next(self._lineage(*location, get_checkpoint_id(config), FIRST_PAGE), None)
         return None if saved is None else self._tuple(*location, saved, self._reader(location[0]))
 
@@ -262,24 +283,57 @@ class ContextStoreSaver(BaseCheckpointSaver):
         await asyncio.to_thread(self.delete_thread, thread_id)
 
     def _add(
-        self, config: RunnableConfig, context: Context, values: Mapping[str, bytes], record: Record
+        self,
+        config: RunnableConfig,
+        context_of: Callable[[str | None], Context],
+        make_record: Callable[[Pack], Record],
     ) -> None:
-        """Append `record`, a LangGraph checkpoint or task output, to `context`. The context is
-        created if needed.
-
-        Large strings in a record, such as images, are stored separately. Pass them in `values`,
-        keyed by id.
-        """
+        """Append a LangGraph checkpoint or task output, after the messages and large values that it
+        refers to. `context_of` returns the handle for a namespace. Missing contexts are created."""
         thread_id, namespace = _location(config)
         try:
+            record, values = self._packed_record(config, context_of, make_record)
             self._add_values(thread_id, values)
-            self._append_record(context, record)
+            self._append_record(context_of(namespace), record)
         except NotFound:  # The context is new, or the thread was erased.
+            if self._known(thread_id).messages.stubs:
+                self._create(config, MESSAGES)
+            record, values = self._packed_record(config, context_of, make_record)
             if namespace and values:
                 self._create(config, "")
             self._create(config, namespace)
             self._add_values(thread_id, values)
             self._append_record(self._configured(config, namespace), record)
+
+    def _packed_record(
+        self,
+        config: RunnableConfig,
+        context_of: Callable[[str | None], Context],
+        make_record: Callable[[Pack], Record],
+    ) -> tuple[Record, dict[str, bytes]]:
+        """Store a record's new messages. Returns the record, and its large values by id."""
+        known, values = self._known(_location(config)[0]), dict[str, bytes]()
+        with known.lock:  # Another record must not refer to a message before it is stored.
+            try:
+                for _ in range(2):
+                    batch = MessageBatch(self.serde, known.messages)
+                    record = make_record(partial(self._packed, batch, values))
+                    appends = [*batch.appends()]
+                    # A run's first write keeps the messages from expiring before the checkpoints.
+                    if batch.has_messages and not known.has_written_messages:
+                        if self._create(config, MESSAGES):
+                            continue
+                        appends = appends or [[links_message([])]]
+                        context_of = partial(self._configured, config)
+                    for messages in appends:
+                        self._append(context_of(MESSAGES), *messages)
+                    known.has_written_messages |= batch.has_messages
+                    return record, values
+            except BaseException:
+                known.messages.forget_records()
+                known.has_written_messages = False
+                raise
+        raise NotFound("The thread is being erased.", code="context_not_found", status=404)
 
     def _add_values(self, thread_id: str, values: Mapping[str, bytes]) -> None:
         """Upload large values from a graph's state, such as images, skipping those already stored
@@ -311,24 +365,29 @@ class ContextStoreSaver(BaseCheckpointSaver):
             # Only the first record of a checkpoint has an id, which tells readers where to stop.
             self._append(context, message)
 
-    def _append(self, context: Context, message: Record) -> None:
-        """Append a message. Raises `NotFound` instead of creating a missing context."""
-        self._store._run(context._calls.append([message], create=False))
+    def _append(self, context: Context, *messages: Record) -> None:
+        """Append messages. Raises `NotFound` instead of creating a missing context."""
+        self._store._run(context._calls.append(messages, create=False))
 
-    def _create(self, config: RunnableConfig, namespace: str) -> None:
+    def _create(self, config: RunnableConfig, namespace: str | None) -> bool:
         """Create the context that stores a LangGraph thread's checkpoints, unless it exists. Each
-        subgraph gets its own: `namespace` names the subgraph, or is "" for the main graph."""
+        subgraph gets its own: `namespace` names the subgraph, or is "" for the main graph. Returns
+        whether it is new."""
         thread_id = _location(config)[0]
         context, known = self._context(thread_id, namespace), self._known(thread_id)
         with known.lock:
             with suppress(NotFound):
                 context.info()
-                return
+                return False
             self._create_thread(config)
-            self._store.context(context.id, metadata=self._own_metadata(config, namespace)).update()
+            metadata = self._own_metadata(config, namespace) | APART
+            self._store.context(context.id, metadata=metadata).update()
             known.copied = {}
-            if not namespace:
+            if namespace is MESSAGES:
+                known.messages.forget_records()
+            elif not namespace:
                 known.value_ids.clear()
+            return True
 
     def _create_thread(self, config: RunnableConfig) -> None:
         """Create the context for a LangGraph thread's chat messages, unless it exists.
@@ -424,10 +483,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
             [(task, channel, unpack(value)) for task, channel, value in writes],
         )
 
-    def _context(self, thread_id: str, namespace: str) -> Context:
-        return self._store.context(_prefix(thread_id) + _digest(namespace))
+    def _context(self, thread_id: str, namespace: str | None) -> Context:
+        suffix = "messages" if namespace is None else _digest(namespace)
+        return self._store.context(_prefix(thread_id) + suffix)
 
-    def _configured(self, config: RunnableConfig, namespace: str) -> Context:
+    def _configured(self, config: RunnableConfig, namespace: str | None) -> Context:
         """Return a handle for the context that holds a thread's checkpoints, set up with this
         checkpointer's policy, metadata and retention. `namespace` names the subgraph, if any."""
         return self._store.context(
@@ -437,13 +497,20 @@ class ContextStoreSaver(BaseCheckpointSaver):
             retention=self._retention,
         )
 
-    def _own_metadata(self, config: RunnableConfig, namespace: str) -> dict[str, Any]:
-        location = {"thread_id": str(_location(config)[0]), "checkpoint_ns": namespace}
+    def _own_metadata(self, config: RunnableConfig, namespace: str | None) -> dict[str, Any]:
+        kind = {"langgraph": "messages"} if namespace is None else {"checkpoint_ns": namespace}
+        location = {"thread_id": str(_location(config)[0]), **kind}
         return metadata_for(self._metadata, config) | MARK | location
 
-    def _packed(self, value: Any, values: dict[str, bytes]) -> Packed:
-        """Serialize and compress `value` for storage. Large strings inside it, such as images, are
-        replaced by ids and added to the dictionary `values`, for the caller to store separately."""
+    def _packed(
+        self, batch: MessageBatch, values: dict[str, bytes], value: Any, channel: str
+    ) -> Packed:
+        """Serialize and compress `value` for storage. Its messages are added to `batch`. Other
+        large strings are replaced by ids and added to `values`. The caller stores both."""
+        if channel == STATE:
+            value = {**value, STATE: batch.without_messages(value[STATE], STATE)}
+        elif channel:
+            value = batch.without_messages(value, channel)
         kind, data = self.serde.dumps_typed(value)
         rest, cuts = large_values.cut_out(data) if kind == "msgpack" else (data, [])
         places = []
@@ -451,12 +518,15 @@ class ContextStoreSaver(BaseCheckpointSaver):
             id = "value-" + blake2b(large, digest_size=16).hexdigest()
             values[id] = large
             places.append([position, id])
-        return [kind, b64encode(zlib.compress(rest)).decode(), places]
+        packed = [kind, b64encode(zlib.compress(rest)).decode(), places]
+        return [*packed, "stubs"] if channel and batch.has_messages else packed
 
     def _reader(self, thread_id: str) -> Unpack:
         """Return a function that deserializes a thread's stored checkpoint data. Large values such
         as images are stored separately, so the function fetches and caches them as needed."""
         root, known = self._context(thread_id, ""), self._known(thread_id)
+        stored = _newest_first(self._context(thread_id, MESSAGES), PAGE_MAX)
+        messages = MessageReader(self.serde, known.messages, stored)
 
         @cache
         def read(id: str) -> bytes:
@@ -465,10 +535,11 @@ class ContextStoreSaver(BaseCheckpointSaver):
             return large_values.from_json(message["parts"][0]["data"])
 
         def unpack(packed: Packed) -> Any:
-            kind, rest, places = packed
+            kind, rest, places, *has_stubs = packed
             cuts = [(position, read(id)) for position, id in places]
             data = large_values.put_back(zlib.decompress(b64decode(rest)), cuts)
-            return self.serde.loads_typed((kind, data))
+            value = self.serde.loads_typed((kind, data))
+            return messages.with_messages(value) if has_stubs else value
 
         return unpack
 
@@ -493,7 +564,10 @@ class _Thread:
     The metadata includes fields such as the user id, so that erasing a user's data finds the
     checkpoints too.
     """
-    lock: threading.Lock = field(default_factory=threading.Lock)
+    messages: KnownMessages = field(default_factory=KnownMessages)
+    has_written_messages: bool = False
+    """Whether this run has written to the context of the thread's messages."""
+    lock: threading.RLock = field(default_factory=threading.RLock)
 
 
 @dataclass(slots=True)

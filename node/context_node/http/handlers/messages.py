@@ -206,11 +206,15 @@ async def _erase(
     erased = await service.copies.erase(context_id, seqs, prefix, call.actor(), renew)
     result, forks, is_complete = erased.erasing, erased.other_forks, erased.has_all_forks
     # The ids of other contexts are not shown to a write-only key, nor to a member.
-    if forks and (call.role == "member" or not call.may_read):
+    may_list = call.role != "member" and call.may_read
+    threads = [id for id in erased.threads if may_list or id == context_id]
+    if not may_list and (forks or threads != erased.threads):
         forks, is_complete = [], False
     also = sorted({*steps, *result.derived})
     advice = service.leftovers.advice
-    return ErasedResponse(seq, result.version, forks, is_complete, also or UNSET, advice or UNSET)
+    return ErasedResponse(
+        seq, result.version, forks, is_complete, also or UNSET, advice or UNSET, threads or UNSET
+    )
 
 
 @routes.add("PATCH", BY_SEQ + "/metadata", WRITE, PATH, **_PATCH)

@@ -45,6 +45,10 @@ _KEPT_PROFILES = (
     "Conversations outside the prefix also use the profiles in kept_profiles, so these stay. If one"
     " is the user's own, erase the user by that profile's metadata, or purge it by its id."
 )
+_KEPT_THREADS = (
+    "LangGraph's checkpoints may still have some of the user's messages. Call the checkpointer's"
+    " delete_thread for these threads: "
+)
 
 
 @routes.add(
@@ -83,12 +87,15 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         page = await call.service.selections.select(selector, start)
     else:
         page = await call.service.selections.erase(selector, start, call.actor("selector"), closed)
-    shared: list[str] = []
+    shared, threads = list[str](), list[str]()
     if page.next is None and metadata.keys() == {OWNER}:
-        shared = await _erase_as_member(call, metadata[OWNER], selector.prefix, body.dry_run)
+        shared, threads = await _erase_as_member(
+            call, metadata[OWNER], selector.prefix, body.dry_run
+        )
     if closed is not None:  # This includes the tasks that a failed attempt has left.
         await call.service.closings.finish_under(selector.prefix)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
+    obstacles += [_KEPT_THREADS + ", ".join(threads) + "."] if threads else []
     if page.next is None:
         # Also if nothing was found: the files of an earlier attempt may be there.
         obstacles += filter(None, [await call.service.leftovers.check()])
@@ -108,10 +115,12 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     )
 
 
-async def _erase_as_member(call: Call, user: str, prefix: str, is_dry_run: bool) -> list[str]:
+async def _erase_as_member(
+    call: Call, user: str, prefix: str, is_dry_run: bool
+) -> tuple[list[str], list[str]]:
     members, renew = call.service.member_erasures, call.environment.renew_deadline
     if is_dry_run:
-        return await members.chats_of(user, prefix)
+        return await members.chats_of(user, prefix), []
     return await members.erase(user, prefix, call.actor("selector"), renew)
 
 

@@ -289,6 +289,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
       or if the API key lacks the scope `read`.
     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
     - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
+    - `threads`: the ids of the chats whose LangGraph checkpoints may still have some of the text.
     """
 
     seq: Seq
@@ -297,6 +298,7 @@ class ErasedResponse(msgspec.Struct, frozen=True):
     forks_complete: bool
     also_erased: list[Seq] | UnsetType = UNSET
     advice: str | UnsetType = UNSET
+    threads: list[str] | UnsetType = UNSET
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):

@@ -68,6 +68,7 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.guessed_budgets import higher_guess
+from context_node.state.shard.list_filter import holds_graph_messages
 from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
@@ -389,7 +390,8 @@ class Appends(Operations):
         appended = await self._propose(replica, command, retry)
         # Messages with their own timestamps come from an import, which may not have reached their
         # source context yet.
-        if any(each.sources and not each.at_ms for each in command.messages):
+        has_sources = any(each.sources and not each.at_ms for each in command.messages)
+        if has_sources or holds_graph_messages(context_id):
             await self.check_derived(context_id, appended.first_seq)
         if appended.recall is not None:
             self.recaller.counts.add(appended.recall)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from context_node.service.privacy.descendants import Descendant, Descendants, Failure
 from context_node.service.privacy.message_erasures import Erasing, MessageErasures
+from context_node.service.privacy.threads import Threads
 from context_node.state.api.errors import ApiError, ContextNotFound, MessageNotFound
 from context_node.state.shard.audit import Actor
 from context_node.storage.errors import StorageError
@@ -30,6 +31,8 @@ class ErasedCopies:
     other_forks: list[str]
     """The ids of the forks that are not the owner's, and may still have the last message."""
     has_all_forks: bool
+    threads: list[str]
+    """The ids of the chats whose LangGraph checkpoints may still have an erased message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,7 @@ class Copies:
 
     erasures: MessageErasures
     descendants: Descendants
+    threads: Threads
 
     async def erase(
         self,
@@ -85,6 +89,9 @@ class Copies:
         except (ApiError, StorageError) as error:
             failure = error
         reach = await self.descendants.for_each_own(context_id, prefix, erase_in_fork)
+        # The search for a thread needs all shards.
+        searched = {} if reach.failed_shards else erased
+        threads = await self.threads.erase_in_threads(searched, actor, on_progress)
         if failure is not None:
             raise failure
         reach.require_complete()
@@ -94,4 +101,5 @@ class Copies:
         first = [fork for fork in others.values() if others.keys().isdisjoint(fork.inherited)]
         # In a fork that has only an earlier copy, this seq is another message.
         ids = sorted(fork.id for fork in first if seqs[-1] <= fork.last_seq)[:FORKS_MAX]
-        return ErasedCopies(replace(results[-1], derived=derived), ids, len(ids) == len(first))
+        erasing = replace(results[-1], derived=derived)
+        return ErasedCopies(erasing, ids, len(ids) == len(first), threads)

@@ -11,6 +11,7 @@ from context_node.service.contexts.writes import Writes
 from context_node.service.origins import is_copy, origin_named_by
 from context_node.service.privacy.descendants import Descendants, Failure
 from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.threads import Threads
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import (
@@ -37,6 +38,7 @@ class MemberErasures:
     lists: Lists
     writes: Writes
     descendants: Descendants
+    threads: Threads
 
     async def chats_of(self, user: str, prefix: str) -> list[str]:
         """Return the chats of which a user is or was a member, and their forks."""
@@ -48,14 +50,17 @@ class MemberErasures:
 
     async def erase(
         self, user: str, prefix: str, actor: Actor, on_progress: Callable[[], None]
-    ) -> list[str]:
+    ) -> tuple[list[str], list[str]]:
         """Erase a member from the chats under `prefix`, and from their forks, whoever owns those.
-        Returns the ids of these chats. Raises `OutcomeUnknown` after trying all, if one fails."""
-        chats = await self.chats_of(user, prefix)
+        Returns the ids of these chats, and of those whose LangGraph checkpoints may keep some text.
+        Raises `OutcomeUnknown` after trying all, if one fails."""
+        chats, erased = await self.chats_of(user, prefix), dict[str, set[int]]()
         pending, seen, failures = [*chats], {*chats}, list[Failure]()
         for context_id in pending:
             try:
-                await self._erase_exchanges(context_id, user, actor, on_progress)
+                erased[context_id] = await self._erase_exchanges(
+                    context_id, user, actor, on_progress
+                )
                 # This also finds a fork that has lost the member's field, or was made meanwhile.
                 reach = await self.descendants.find(context_id, prefix)
                 for fork in reach.forks:
@@ -74,15 +79,17 @@ class MemberErasures:
                 "The erasure has not reached all chats that the user has joined; send it again.",
                 retry_after_s=1,
             ) from failures[0]
+        threads = await self.threads.erase_in_threads(erased, actor, on_progress)
         # The member's field leaves last, so that a retry finds the chats by it.
         for context_id in pending:
             with suppress(ContextNotFound):
                 await self._patch(context_id, {MEMBER + user: None})
-        return sorted(pending)
+        return sorted(pending), threads
 
     async def _erase_exchanges(
         self, context_id: str, user: str, actor: Actor, on_progress: Callable[[], None]
-    ) -> None:
+    ) -> set[int]:
+        erased = set[int]()
         with suppress(ContextNotFound):
             # What the others have repeated must not begin to feed their other chats.
             await self._patch(context_id, {MEMBER + user: False, OPT_OUT_KEY: False})
@@ -91,7 +98,9 @@ class MemberErasures:
             while seqs := await self.said_by(context_id, user, questions):
                 for seq in reversed(seqs):
                     await self.erasures.erase_message(context_id, seq, actor)
+                    erased.add(seq)
                     on_progress()
+        return erased
 
     async def said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
         """Return the user's messages and the answers to them, and add to the ids `questions`."""

@@ -135,13 +135,14 @@ class MessageErasures(Operations):
                 found.update([seq, *(await self.erase_message(context_id, seq, actor)).derived])
         return sorted(found)
 
-    async def check_derived(self, context_id: str, first_seq: int) -> None:
+    async def check_derived(self, context_id: str, first_seq: int) -> list[int]:
         """Erase new messages that were derived from an already erased message. Checks the messages
-        from `first_seq` on.
+        from `first_seq` on, and returns the seqs of those that it has erased.
 
         This closes a race: an app reads a message, the user erases that message, and the app then
         stores a fact extracted from it.
         """
+        lost = list[int]()
         # Errors are ignored: while the source's shard is down, nothing can be erased there either.
         with suppress(ApiError, TimeoutError):
             derived = await self._derived(context_id, first_seq)
@@ -153,6 +154,8 @@ class MessageErasures(Operations):
             for seq, sources in derived:
                 if any({0, at.seq} & {*erased.get(at.context_id, ())} for at in sources):
                     await self.erase_message(context_id, seq)
+                    lost.append(seq)
+        return lost
 
     @read(On.SHARD_REPLICA)
     async def erased_in(self, context_id: str) -> list[int]:

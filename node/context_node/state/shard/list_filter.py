@@ -23,6 +23,11 @@ Position = tuple[int, str]
 puts the newest first. The timestamp is 0 if the list is sorted by id."""
 
 
+def holds_graph_messages(context_id: str) -> bool:
+    """Whether a context holds the messages that LangGraph's checkpoints refer to."""
+    return context_id.endswith(":messages") and CHECKPOINTS_SIGN in context_id
+
+
 class Search(NamedTuple):
     """An index lookup for the contexts that match a filter.
 
