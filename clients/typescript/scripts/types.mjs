@@ -34,6 +34,7 @@ const ROOTS = [
   "LiveStatus",
   "Progress",
   "UsageResponse",
+  "RewriteResponse",
   "VersionResponse",
   "WindowResponse",
 ];

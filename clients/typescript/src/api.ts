@@ -1229,6 +1229,21 @@ export interface components {
             left_out_tokens: number;
         };
         /**
+         * RewriteResponse
+         * @description The window's version after a compaction.
+         *
+         *     - `repaired`: present if invalid Unicode in the request was replaced with U+FFFD.
+         *     - `discarded`: present if the window is unchanged, because the replacement may have been written
+         *       before a message in its range was erased. Read the window again, and send its version as
+         *       `if_version` with the new summary.
+         */
+        RewriteResponse: {
+            /** @description Version of the window. */
+            version: number;
+            repaired?: boolean;
+            discarded?: boolean;
+        };
+        /**
          * VersionResponse
          * @description The window's new version number after a change. `repaired` is present if invalid Unicode (a
          *     lone surrogate) in the request was replaced with U+FFFD.
@@ -1305,6 +1320,7 @@ export type LiveStatus = components['schemas']['LiveStatus'];
 export type Progress = components['schemas']['Progress'];
 export type UsageResponse = components['schemas']['UsageResponse'];
 export type UsageRow = components['schemas']['UsageRow'];
+export type RewriteResponse = components['schemas']['RewriteResponse'];
 export type VersionResponse = components['schemas']['VersionResponse'];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

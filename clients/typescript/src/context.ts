@@ -2,13 +2,13 @@
 
 import type {
   AppendResponse,
-  CompactedResponse,
   ContextResponse,
   ErasedResponse,
   Message,
   MessageMetadataResponse,
   MessagesResponse,
   PolicyPreviewResponse,
+  RewriteResponse,
   StopResponse,
   TicketResponse,
   TurnResponse,
@@ -677,7 +677,7 @@ export class Context {
    * @throws `Conflict` if the window does not have `ifVersion`.
    * @throws `NotFound` if the context does not exist.
    */
-  async compact(replacement: object, options: CompactOptions = {}): Promise<CompactedResponse> {
+  async compact(replacement: object, options: CompactOptions = {}): Promise<RewriteResponse> {
     return read(
       await this.write("POST", "/compact", buildRewrite(replacement, options), options.key),
     );

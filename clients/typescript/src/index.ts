@@ -12,7 +12,6 @@
 export type {
   AppendResponse,
   AuditEventResponse,
-  CompactedResponse,
   ContextResponse,
   ContextsResponse,
   KeyResponse,
@@ -20,6 +19,7 @@ export type {
   Part,
   PolicyPreviewResponse,
   ProfileEntry,
+  RewriteResponse,
   SearchResult,
   TurnView,
   VersionResponse,

@@ -16,7 +16,7 @@ from context_node.http.routing import CONTEXT, PATH, READ, WRITE, WRITE_ERRORS, 
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
-from context_node.http.schema.responses import CompactedResponse, FormattedWindow, WindowResponse
+from context_node.http.schema.responses import FormattedWindow, RewriteResponse, WindowResponse
 from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import (
     TOKEN_BUDGET_MAX,
@@ -138,7 +138,7 @@ async def _window_response(
 
 
 @routes.add("POST", CONTEXT + "/compact", WRITE, PATH, body=CompactBody)
-async def compact_context(call: Call, context_id: str, key: str | None) -> CompactedResponse:
+async def compact_context(call: Call, context_id: str, key: str | None) -> RewriteResponse:
     """Replace messages of the window, for example with your own summary.
 
     The stored history keeps the original messages.
@@ -157,7 +157,7 @@ async def compact_context(call: Call, context_id: str, key: str | None) -> Compa
         if_incarnation=None if body.if_incarnation is None else int(body.if_incarnation),
     )
     result = await call.service.compactions.compact(context_id, operation)
-    return CompactedResponse(result.version, is_repaired or UNSET, result.is_discarded or UNSET)
+    return RewriteResponse(result.version, is_repaired or UNSET, result.is_discarded or UNSET)
 
 
 @routes.add(

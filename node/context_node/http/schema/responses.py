@@ -228,7 +228,7 @@ class VersionResponse(msgspec.Struct, frozen=True):
     repaired: Literal[True] | UnsetType = UNSET
 
 
-class CompactedResponse(VersionResponse, frozen=True):
+class RewriteResponse(VersionResponse, frozen=True):
     """The window's version after a compaction.
 
     - `repaired`: present if invalid Unicode in the request was replaced with U+FFFD.
