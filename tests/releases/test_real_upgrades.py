@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +54,46 @@ def test_s4_the_previous_release_rolls_to_this_one_under_load(tmp_path: Path) ->
         f" {report.compared} equal comparisons of replicas; windows: {dict(run.windows)};"
         f" streamed answers: {dict(run.answers)}"
     )
+
+
+def test_h8_erasures_and_deletions_work_among_nodes_of_both_releases(tmp_path: Path) -> None:
+    def ask(method: str, path: str, body: Any = None) -> Any:
+        return send(f"{next(urls)}/v1/contexts/{path}", method, body)
+
+    def share_and_delete(chat: str, *, purge: bool) -> None:
+        """Make a link through a private fork, erase its message, and delete its first ancestor."""
+        ask("PUT", chat, {"metadata": {"user": "ann"}})
+        ask("POST", f"{chat}/messages", {"message": {"role": "user", "content": "swordfish"}})
+        ask("POST", f"{chat}/fork", {"id": f"{chat}-draft"})
+        link = {"id": f"{chat}-link", "metadata": {"visibility": "public"}}
+        ask("POST", f"{chat}-draft/fork", link)
+        ask("DELETE", f"{chat}/messages/1")
+        assert "swordfish" not in str(ask("GET", f"{chat}-link/messages"))
+        ask("DELETE", f"{chat}?purge={str(purge).lower()}")
+
+    def visibilities(chats: list[str]) -> set[str]:
+        return {ask("GET", f"{chat}-link")["metadata"]["visibility"] for chat in chats}
+
+    with release_cluster(tmp_path) as cluster:
+        urls = cycle(node.url for node in cluster.nodes)
+        cluster.found(program_of(PREVIOUS))
+        earlier: list[str] = []
+        for step, node in enumerate(cluster.nodes):
+            cluster.replace(node)
+            for number in range(6):
+                earlier.append(f"chat-{step}-{number}")
+                share_and_delete(earlier[-1], purge=number % 2 == 1)
+            assert visibilities(earlier) == {"public"} and cluster.differing_shards() == []
+
+        cluster.finalize(NEWEST)
+        later = [f"later-{number}" for number in range(6)]
+        for number, chat in enumerate(later):
+            share_and_delete(chat, purge=number % 2 == 1)
+        run_release((), "close-forks", "--prefix", "chat-", "--url", cluster.nodes[0].url)
+        assert visibilities(earlier + later) == {"private"}
+        for chat in (deleted := (earlier + later)[::2]):
+            ask("PUT", chat, {})
+        assert visibilities(deleted) == {"public"} and cluster.differing_shards() == []
 
 
 @pytest.mark.parametrize("release", ["0.3", *OPENED])

@@ -120,6 +120,21 @@ test("settings are sent when they differ", async () => {
   assert.deepEqual([again.token_budget, again.last_seq], [3_000, 1]);
 });
 
+test("a deletion closes the chat's public forks, unless it keeps them", async () => {
+  const chat = new client.Store().context(crypto.randomUUID(), { metadata: { user: "42" } });
+  await chat.append(QUESTION);
+  const link = await chat.fork({ id: `link-${chat.id}`, metadata: { visibility: "public" } });
+  const visibility = async () => (await link.info()).metadata.visibility;
+
+  await chat.delete({ keepForks: true });
+  assert.equal(await visibility(), "public");
+  await chat.delete();
+  assert.equal(await visibility(), "private");
+  await chat.restore();
+  await new client.Store().erase({ prefix: chat.id, keepForks: true });
+  assert.equal(await visibility(), "public");
+});
+
 test("a fork with the id of a purged context gets its settings again", async () => {
   const [chat, source] = [newChat({ budget: 3_000 }), newChat()];
   await Promise.all([chat.append(QUESTION), source.append(QUESTION)]);
