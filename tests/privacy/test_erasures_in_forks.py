@@ -91,6 +91,33 @@ async def test_a_new_chat_does_not_reach_the_forks_of_an_earlier_one_with_its_id
         assert await holders(one) == {"fork"}
 
 
+async def test_an_erased_member_leaves_a_fork_made_after_a_withdrawal_and_a_regeneration(
+    move: Move,
+) -> None:
+    async def answer(one: Served, text: str, **begin: Any) -> None:
+        turn = await one.ask("POST", "/contexts/chat/turns?user=bob", begin)
+        body = {"messages": [{"role": "assistant", "content": text}]}
+        await one.ask("POST", f"/contexts/chat/turns/{turn['token']}/messages", body)
+
+    async def arrange(one: Served) -> None:
+        question = {"id": "q", "role": "user", "parts": [{"type": "text", "text": SECRET}]}
+        await one.chat("chat", metadata=ANN)
+        await one.ask("PUT", "/contexts/chat/members", {"add": ["bob"]})
+        await answer(one, "So it is swordfish.", message=question)
+        later = {"message": {"role": "user", "content": "Yes, swordfish."}}
+        await one.ask("POST", "/contexts/chat/messages?user=bob", later)
+        await one.ask("POST", "/contexts/chat/withdraw", {"message": 2, "reason": "Unsafe"})
+        again = {"message": question, "trigger": "regenerate-message"}
+        await answer(one, "Change swordfish.", request=again)
+        await one.fork("chat", id="fork")
+
+    async with move(arrange) as one:
+        receipt = await one.ask("POST", "/erasures", {"metadata": {"user": "bob"}})
+
+        assert receipt["complete"] and receipt["shared"] == ["chat", "fork"]
+        assert await holders(one) == set()
+
+
 async def test_an_erased_member_leaves_a_fork_that_has_lost_their_field(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         await one.chat("chat", metadata=ANN)
