@@ -306,7 +306,7 @@ class RandomChat:
         self.provider.check(new, sent)
         if new.version != old.version and new.view and not self.site.has_faults:
             await self.check_window()
-        if (sent.erased or sent.hidden) and not sent.erases_member:
+        if (sent.erased or sent.hidden or sent.withdraws) and not sent.erases_member:
             await self.lives.check_forks(old, new)
 
     async def check_window(self) -> Json:

@@ -43,6 +43,9 @@ KNOWN_FAULTS = {
     "a writer that was only slow, or whose chat has got a branch, loses its passages": Fault(
         3, r"PASSAGES: .* whose branch has changed, has the passages \[\]"
     ),
+    "passages are lost if a waiting question is edited before their write is repeated": Fault(
+        66, r"PASSAGES: only \[\] of"
+    ),
     "a question that another answer has passed stands in the wrong place": Fault(
         57, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
     ),

@@ -64,7 +64,9 @@ class RequestReference:
         check_records(old, new)
         for writer in sent.begun:
             own = new.messages[writer.first_seq - 1]
-            is_retry = any(at.is_withdrawn and _is_same_answer(at, own) for at in old.messages)
+            earlier = {at.seq for at in new.path(own.seq)} | {own.stored.get("copy_of")}
+            taken_back = [at for at in old.messages if at.is_withdrawn and at.seq in earlier]
+            is_retry = any(_is_same_answer(at, own) for at in taken_back)
             require(not is_retry, "RETURNED", f"{writer.token} goes on with a withdrawn answer")
         if sent.is_alone:
             for request in done:
@@ -146,7 +148,11 @@ class RequestReference:
                 is_own = message.question == named.question
                 return is_own or self._answers(message, named.question, new)
             if message.question:
-                return request.body.get("question") and self._answers(named, message.question, new)
+                # A reply of the staff answers the last question before it.
+                asked = [at.question for at in new.path(named.seq) if at.question]
+                is_last = not named.turn and asked[-1:] == [message.question]
+                is_its_own = is_last or self._answers(named, message.question, new)
+                return request.body.get("question") and is_its_own
             is_copy = not message.is_kept and self._is_copy(message, named)
             return is_copy or _is_step_of(message, named, new)
         if (writer := request.writer) is None or not (extent := request.body.get("withdraw")):

@@ -235,6 +235,8 @@ class TurnReference:
         new, about = self.now, f"the window {words} of {writer.token}"
         kept = words_of(each for each in new.messages if each.is_kept)
         hidden = words_of(each for each in old.messages if each.is_hidden) - kept
+        # A clear may end between a message and the copy that a regeneration has just made of it.
+        hidden -= words_of(at for at in old.messages if "copy_of" in at.stored and not at.is_hidden)
         gone = (self._erased | hidden).intersection(of_kind(words, "qar"))
         require(not gone, "ERASED", f"{about} has {sorted(gone)}")
         if self.round.cleared or self.round.erased or self.round.hidden:
