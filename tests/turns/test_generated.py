@@ -21,7 +21,7 @@ pytestmark = pytest.mark.generated
 
 ROUNDS = 150
 
-QUICK_SEEDS = 3, 14, 24, 41, 64, 67, 91
+QUICK_SEEDS = 14, 24, 31, 43, 56, 57, 91
 """Those of `make test`. They were chosen to reach the most branches of the code of turns."""
 
 SPARE_SEEDS = range(12)

@@ -106,9 +106,9 @@ BUGS = {
     ),
     "a withdrawal brings cleared calls back": Bug(
         "RETURNED",
-        25,
-        "return answer[-1].seq <= hiding.cleared_seq",
-        "return False",
+        17,
+        "[message for message in answer if message.seq > hiding.cleared_seq]",
+        "[*answer]",
     ),
     "rejecting one person's question hides another's": Bug(
         "OTHERS",
@@ -121,6 +121,18 @@ BUGS = {
         30,
         "has_members=ref.has_members)",
         "has_members=False)",
+    ),
+    "a copy names no origin": Bug(
+        "RECORD",
+        0,
+        'copy_of=stored.fields.get("copy_of", stored.seq),',
+        "copy_of=0,",
+    ),
+    "a withdrawal stays in its own chat": Bug(
+        "COPY",
+        12,
+        "await self._reach_forks(context_id, seqs, how.reason)",
+        "pass",
     ),
     "a regeneration copies nothing": Bug(
         "PAGE",

@@ -26,7 +26,7 @@ KNOWN_FAULTS = {
         96, r"SENDER: .* has the stopped .* of somebody else"
     ),
     "a member who is erased in a deleted chat stays a member": Fault(
-        12, r"ROLE: after \['erase member'\] in a deleted chat"
+        91, r"ROLE: after \['erase member'\] in a deleted chat"
     ),
     "erasing a member leaves the answer to a question that was erased before": Fault(
         9, r"(NAMED: .*erase member has left|COPY: an erased member's) .* with tombstones"
@@ -35,7 +35,7 @@ KNOWN_FAULTS = {
         None, r"ONCE: zr\d+x is on a branch twice"
     ),
     "a window that is rebuilt after a summary lacks messages": Fault(
-        15, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
+        None, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
     ),
     "a regeneration stops somebody else's waiting question": Fault(
         None, r"OTHERS: \w+'s regenerate dropped"
@@ -47,7 +47,7 @@ KNOWN_FAULTS = {
         66, r"PASSAGES: only \[\] of"
     ),
     "a question that another answer has passed stands in the wrong place": Fault(
-        57, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
+        None, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"
     ),
 }
 
