@@ -853,12 +853,10 @@ export class Context {
     const { prefix } = this.shared;
     const erased: ErasedResponse = read(response);
     const forks = erased.forks.filter((id) => id.startsWith(prefix));
-    return {
-      ...erased,
-      forks: forks.map((id) => id.slice(prefix.length)),
-      ...(erased.threads && { threads: erased.threads.map((id) => id.slice(prefix.length)) }),
-      forks_complete: erased.forks_complete && forks.length === erased.forks.length,
-    };
+    erased.forks_complete &&= forks.length === erased.forks.length;
+    erased.forks = forks.map((id) => id.slice(prefix.length));
+    erased.threads &&= erased.threads.map((id) => id.slice(prefix.length));
+    return erased;
   }
 
   /**
