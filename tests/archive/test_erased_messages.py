@@ -137,6 +137,11 @@ async def routes_with_marker(api: Api, names: list[str]) -> set[str]:
                 body = b""
                 while b"event: context" not in body:
                     body += await live.content.readany()
+        elif path.endswith("/ui/events"):  # It never ends, and begins with the newest messages.
+            async with api.session.get(f"{api.server.url}{url}") as live:
+                body = b""
+                while b'"messages"' not in body or not body.endswith(b"\n\n"):
+                    body += await live.content.readany()
         else:
             response = await api.get(url)
             body = response.body
