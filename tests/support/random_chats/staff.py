@@ -111,7 +111,10 @@ class Staff:
             await chat.request("rebuild", None, "POST", "/compact", {"rebuild": True})
             return
         summary = chat.word("m")
-        body = {"replacement": [{"role": "user", "content": summary}], "if_version": read["version"]}
+        body = {
+            "replacement": [{"role": "user", "content": summary}],
+            "if_version": read["version"],
+        }
         # An open message cannot be replaced, and the node may have given a turn up meanwhile.
         errors = "unprocessable", "version_conflict"
         told = await chat.request("summarize", None, "POST", "/compact", body, *errors)
