@@ -194,7 +194,8 @@ async def test_the_export_of_a_user_comes_back_by_an_import(tmp_path: Path) -> N
             for message in (message for line in lines for message in line["messages"]):
                 del message["inserted_at"]
             for line in lines:  # An import makes new contexts.
-                del line["ancestry"]["uid"]
+                for link in line["ancestry"], *line["ancestry"].get("ancestors", ()):
+                    del link["uid"]
             return sorted(lines, key=lambda line: line["id"])
 
         before = await exported()
