@@ -13,7 +13,7 @@ from support.api.fork_calls import holders, share
 from support.api.turn_calls import MODEL, Talk
 from support.backups.moves import Move, after_import, command, previous_level
 from support.nodes.in_process import Served, served
-from support.turns.outputs import AiSdk
+from support.turns.outputs import AiSdk, Anthropic, OpenAi
 
 STAFF = {"role": "assistant", "content": "This is the staff."}
 
@@ -81,14 +81,15 @@ async def test_withdrawing_a_reply_of_the_staff_takes_that_reply(move: Move) -> 
         assert "staff" not in await chat.window()
 
 
+@pytest.mark.parametrize("model", [MODEL, Anthropic("answer")], ids=["openai", "anthropic"])
 @pytest.mark.parametrize("named", [4, 5, 6])
 async def test_steps_without_a_turn_are_withdrawn_as_their_page_shows_them(
-    tmp_path: Path, named: int
+    tmp_path: Path, named: int, model: OpenAi
 ) -> None:
     async with served(tmp_path) as one:
         chat = Talk(one)
         await one.chat("chat")
-        steps = *MODEL.calls("", ["a"]), *MODEL.results({"a": "Paid"}), *MODEL.answer("Rude.")
+        steps = *model.calls("", ["a"]), *model.results({"a": "Paid"}), *model.answer("Rude.")
         await chat.append(*MODEL.answer("Hi."), {"role": "user", "content": "Q"}, STAFF, *steps)
 
         assert await chat.withdraw(named) == [4, 5, 6]
@@ -179,6 +180,19 @@ async def test_the_retry_of_a_withdrawn_answer_begins_anew_and_knows_its_calls(
 
         assert await chat.page() == ["Q", "Kind."]
         assert (await chat.window()).count("Paid") == 1
+
+
+async def test_a_pages_id_erases_its_answer_after_the_first_step_is_gone(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        chat = Talk(one)
+        await chat.ask("Q")
+        await chat.use_tool("Q", "swordfish")
+        await chat.write("Q", MODEL.answer("It is swordfish."))
+        await chat.erase(2)
+
+        await chat.call("DELETE", "/messages/by-id/seq-2")
+
+        assert await holders(one) == set()
 
 
 async def regenerations_copy_a_note(one: Served) -> None:
@@ -291,30 +305,6 @@ async def test_a_message_names_no_origin_that_it_does_not_have(tmp_path: Path) -
             await chat.erase(seq)
 
         assert await chat.seqs_with("Q") == [1]
-
-
-async def test_erasing_a_member_after_a_withdrawal_and_a_regeneration_reaches_the_fork(
-    move: Move,
-) -> None:
-    async def arrange(one: Served) -> None:
-        chat = Talk(one)
-        await chat.ask("Ann asks")
-        await chat.use_tool("Ann", "Paid for Ann")
-        await chat.write("Ann", MODEL.answer("Rude."))
-        await chat.invite("bob")
-        await chat.ask("Bob says swordfish", "bob")
-        await chat.use_tool("Bob", "swordfish", "b")
-        await chat.write("Bob", MODEL.answer("Rude swordfish."))
-        await chat.withdraw(8)
-        await chat.withdraw(2)
-        await chat.talk("Bob says swordfish", "swordfish", user="bob", token="b", regenerate="b")
-        await one.fork("chat", id="fork")
-
-    async with move(arrange) as one:
-        receipt = await one.ask("POST", "/erasures", {"metadata": {"user": "bob"}})
-
-        assert (receipt["complete"], await holders(one)) == (True, set())
-        assert await holders(one, "Paid for Ann") == {"chat", "fork"}
 
 
 async def test_an_answer_follows_its_question_and_the_kept_calls_before_that(

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from context_node.state.api.errors import Unavailable
-from support.api.fork_calls import share
+from support.api.fork_calls import holders, open_links, share
 from support.api.turn_calls import MODEL, Talk
 from support.backups.moves import Move, previous_level
 from support.nodes.in_process import Served, served
@@ -120,3 +120,26 @@ async def test_a_fork_that_fails_is_reported_and_does_not_spare_the_others(
         assert (failed.status, await showing(one)) == (503, {"away"})
         await Talk(one).withdraw(4)
         assert await showing(one) == set()
+
+
+async def test_a_deleted_chat_that_has_kept_its_link_takes_a_withdrawal(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await rude_answer(one)
+        await share(one, "chat", "link")
+        await Talk(one).call("DELETE", "?keep_forks=true")
+
+        await Talk(one).withdraw(4)
+
+        assert await showing(one) == set()
+
+
+async def test_a_link_from_before_the_chat_had_an_owner_is_the_owners(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("chat", "swordfish", "Hello")
+        await share(one, "chat", "link")
+        await Talk(one).call("PATCH", "/metadata", metadata={"user": "ann"})
+
+        await Talk(one).erase(1)
+        await Talk(one).call("DELETE", "")
+
+        assert (await holders(one), await open_links(one)) == (set(), set())

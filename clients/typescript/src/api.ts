@@ -375,6 +375,7 @@ export interface components {
             turn: string;
             joined?: string | null;
             regenerate?: string | null;
+            user?: string | null;
             /** @default false */
             kept: boolean;
         };

@@ -43,7 +43,7 @@ Part = Mapping[str, Any]
 """One element of a message's content: a JSON object with a string `type`, kept exactly as
 received."""
 
-_Name = Annotated[str, Meta(max_length=1_000)]
+_Name = Annotated[str, Meta(max_length=16_384)]
 
 
 class StepOf(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -56,6 +56,8 @@ class StepOf(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     """The id of the last question that it answers, if there are several."""
     regenerate: _Name | None = None
     """The caller's name for a regenerated answer."""
+    user: _Name | None = None
+    """In a chat with members: who has asked. A tombstone does not keep it."""
     kept: bool = False
     """Whether the message only repeats the calls of that answer, which was withdrawn."""
 

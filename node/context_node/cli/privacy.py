@@ -170,8 +170,8 @@ def _show_ids(receipt: Receipt, *, err: bool) -> None:
 def erase_message_command(context_id: str, seq: int, url: str, key: str | None, yes: bool) -> None:
     """Permanently erase message SEQ from a context, its summaries and the archive.
 
-    Contexts that were forked from this one keep their own copies of the message. The command lists
-    those contexts, so that you can erase it there too.
+    The forks of the same owner lose the message too. The command lists other people's forks, so
+    that you can erase it there.
 
     Examples:
 

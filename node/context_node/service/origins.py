@@ -59,16 +59,6 @@ async def find_named(
     return []
 
 
-def is_copy(message: older.Message) -> bool:
-    """Whether the node has made a stored message from another."""
-    return "copy_of" in message or older.is_copy(message)
-
-
-def origin_named_by(copy: older.Message) -> int:
-    """Return the seq of a copy's origin, or 0 if the copy does not say."""
-    return int(copy.get("copy_of") or older.origin_in_id(copy))
-
-
 async def read_if_there(
     histories: HistoryReader, replica: Replica, context: Context, seq: int
 ) -> dict[str, Any] | None:

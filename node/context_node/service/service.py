@@ -242,7 +242,11 @@ class Service:
             **common, log=turn_log, histories=histories, answers=self.answers
         )
         self.withdrawn_answers = WithdrawnAnswers(
-            **common, log=turn_log, descendants=self.descendants, tenants=self.tenants
+            **common,
+            log=turn_log,
+            descendants=self.descendants,
+            erase_derived=self.threads.erase_derived,
+            tenants=self.tenants,
         )
         self.stops: Stops = Stops(turn_log, shards)
         ended = EndedTurns(turn_log, histories)

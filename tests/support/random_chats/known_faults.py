@@ -28,9 +28,6 @@ KNOWN_FAULTS = {
     "a member who is erased in a deleted chat stays a member": Fault(
         91, r"ROLE: after \['erase member'\] in a deleted chat"
     ),
-    "erasing a member leaves the answer to a question that was erased before": Fault(
-        9, r"(NAMED: .*erase member has left|COPY: an erased member's) .* with tombstones"
-    ),
     "a result that is sent again after a turn was given up is stored twice": Fault(
         None, r"ONCE: zr\d+x is on a branch twice"
     ),

@@ -154,14 +154,16 @@ class RequestReference:
                 is_its_own = is_last or self._answers(named, message.question, new)
                 return request.body.get("question") and is_its_own
             is_copy = not message.is_kept and self._is_copy(message, named)
-            return is_copy or _is_step_of(message, named, new)
+            is_variant = request.body.get("question") and named.turn and named.turn == message.turn
+            return is_copy or is_variant or _is_step_of(message, named, new)
         if (writer := request.writer) is None or not (extent := request.body.get("withdraw")):
             return False
         own = self._known.get(writer.seq)
         if own is None or self.person_of(message) != writer.person:
             return False
-        if not message.question:
-            return _is_step_of(message, own, new)
+        if not message.question:  # A rejected question takes all variants of its answer.
+            is_variant = extent != "answer" and bool(message.turn) and message.turn == own.turn
+            return is_variant or _is_step_of(message, own, new)
         if extent == "unanswered" and not _is_answered(message, own, new):
             return True
         return extent != "answer" and self._answers(own, message.question, new)

@@ -263,8 +263,7 @@ async def export_command(
     erased in such an export, unless you add --notes.
 
     An export is not a backup. It keeps messages with their timestamps, pins and edited versions,
-    but not summaries or past windows. A forked chat's messages may also be renumbered. Use
-    `contextstore backup` to keep everything.
+    but not summaries or past windows. Use `contextstore backup` to keep everything.
 
     Examples:
 

@@ -7,6 +7,7 @@ from context_node.service.answers.content import senders
 from context_node.service.answers.content.messages import Stored
 from context_node.service.appends.appends import without_records
 from context_node.state.api.errors import MessageNotFound, NotYours
+from context_node.state.api.marks import STEP_OF
 from context_node.state.api.requests import Append, MessageName
 from context_node.state.shard.turns import WAITING_MAX
 from context_windows.messages.audience import is_for_page
@@ -35,6 +36,8 @@ async def require_own(call: Call, context_id: str, name: MessageName) -> None:
     """Raise `NotYours` unless a message is the checked user's question, or answers that."""
     reads = call.service.reads
     message = await _message(call, context_id, name)
+    if message.fields.get(STEP_OF, {}).get("user", "") == sender_id(call) != "":
+        return  # Its question may be erased.
     if not message.is_question and (id := message.marks.question_id):
         message = await _message(call, context_id, id)
     elif not message.is_question:

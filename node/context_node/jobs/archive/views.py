@@ -249,7 +249,7 @@ _ANSWERS: Final = r"""
         context_id, seq, user_id, inserted_at, is_active, is_copy, body, metadata, role, is_result,
         role = 'user' AND NOT is_result AS is_question,
         CASE
-            WHEN body ? 'step_of' THEN body->'step_of'
+            WHEN body ? 'step_of' THEN (body->'step_of') - 'user'
             -- Before 0.7, only the metadata named a message's answer.
             WHEN jsonb_typeof(body->'metadata'->'turn') = 'string' THEN jsonb_strip_nulls(
                 jsonb_build_object(

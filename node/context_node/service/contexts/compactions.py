@@ -4,8 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import cast
 
+import msgspec
 from msgspec.structs import replace
 
+from context_node.cluster.replication.local_history import patched_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.writes import Writes
 from context_node.service.lookups import (
@@ -28,6 +30,8 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import (
     Context,
 )
+from context_node.state.shard.hiding import spans
+from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import encode_json, shown_part
 from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.items import SYSTEM_ROLES
@@ -49,6 +53,9 @@ class Compactions(Operations):
 
         async def attempt() -> Rewritten:
             replica, command = await self._rewrite_command(context_id, request)
+            context = require_context(replica, context_id)
+            if _may_repeat_withdrawn(replica, context, request):
+                return Rewritten(context.meta.version, is_discarded=True)
             self.write_locks.check_not_kept(context_id)  # A detour may lack its record.
             return cast(Rewritten, accepted(await replica.propose(command)))
 
@@ -125,6 +132,21 @@ class Compactions(Operations):
             key=key,
             basis=basis,
         )
+
+
+def _may_repeat_withdrawn(replica: Replica, context: Context, request: Compact) -> bool:
+    """Whether a summary may have been written before a message in its range was withdrawn. The
+    rule is that of `is_late_summary` for an erasure."""
+    meta = context.meta
+    if request.if_version is not None or not (request.replacement and meta.rows.patched_revision):
+        return False
+    first, seen_seq = request.covers or (1, request.through_seq or 0)
+    # A withdrawal marks its messages first, and then hides them.
+    settled = Branch(spans(each for each in meta.hidden() if each.newest_seq < seen_seq))
+    return any(
+        seq in meta.branch and seq not in settled and WITHDRAWN in msgspec.json.decode(row.members)
+        for seq, row in patched_rows(replica, context, first, seen_seq or meta.head_seq).items()
+    )
 
 
 def _check_replaced_files(

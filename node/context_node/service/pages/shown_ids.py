@@ -61,9 +61,15 @@ async def last_shown(reads: Reads, context_id: str, name: MessageName) -> Messag
 
 
 async def other_attempts(reads: Reads, context_id: str, group: Group) -> list[int]:
-    """Return the messages of the same answer that retries have left on other branches."""
-    if (key := group[0].key) is None or not is_answer(group):
+    """Return the messages of the same answer that retries have left on other branches. If the
+    answer's first step is erased, its id is on no page any more, and these are all its others."""
+    first = group[0]
+    if (key := first.key or first.erased_key) is None or not is_answer(group):
         return []
+    if first.erased_key is not None:
+        earlier = await _rows(reads, context_id, first.seq, NEAR, first.seq, descending=True)
+        if any(row.key == key for row in earlier):
+            return []
     found, own = list[int](), {row.seq for row in group}
     seq = min(group[0].parent, group[0].seq - 1) + 1
     while seq <= group[-1].seq + ATTEMPTS_MAX and (

@@ -34,7 +34,6 @@ from context_node.state.shard.context import root_flag
 from context_node.state.shard.fork_sources import ForkSource, ForkTask
 from context_node.state.shard.index_terms import WIDE, problem_term
 from context_node.state.shard.list_filter import ListFilter
-from context_node.state.shard.members import OWNER
 from context_node.storage.errors import StorageError
 
 FINISH_S = 2.0
@@ -158,7 +157,7 @@ class Closings(Operations):
 
     @read(On.SHARD_REPLICA)
     async def forked_in_shard(self, shard: int, sources: list[ForkSource]) -> set[str]:
-        """Return the ids of those contexts whose owner may have a fork of them in this shard."""
+        """Return the ids of those contexts that may have a fork in this shard."""
         replica = await self.shards.current(shard)
         replica.machine.check_serves()
         roots = {source.root_id: problem_term(root_flag(source.root_id)) for source in sources}
@@ -172,8 +171,7 @@ class Closings(Operations):
                 found.add(older_forks.source_id(msgspec.json.decode(meta.metadata)) or "")
         for source in sources:
             if source.id not in found and roots[source.root_id] in present:
-                owner = {} if source.owner is None else {OWNER: source.owner}
-                family = ListContexts("", "any", owner, ancestor=(source.root_id, source.id))
+                family = ListContexts("", "any", ancestor=(source.root_id, source.id))
                 if await find_positions(replica, ListFilter(family), None, 1):
                     found.add(source.id)
                 await pause(replica)

@@ -44,8 +44,9 @@ class Descendant:
     last_seq: int
     """The last seq that it has inherited from the context."""
     is_own: bool
-    """Whether it has the context's owner. Without an owner, only a fork that is public or that a
-    deletion has closed counts, because the others may belong to anybody."""
+    """Whether it has the context's owner. A fork without an owner counts if it is public or a
+    deletion has closed it, as when a chat was shared before its user had signed in. Any other may
+    belong to anybody."""
     inherited: Mapping[str, int]
     """The last seq that it has from the context and from each existing fork between them, by id.
     Its nearest ancestor is last."""
@@ -149,7 +150,7 @@ class Descendants:
                 family = ListContexts(prefix, "any", ancestor=(parent.root_id, parent.id))
                 tree.add_family(parent.root_id, await self._list(family, reach))
             # This takes a search for each fork, so it leaves out the many that others may have.
-            if parent.owner == source.owner:
+            if parent.owner in (source.owner, None):
                 for view in await self._list(older_forks.candidates(parent.id, prefix), reach):
                     if (seq := older_forks.inherited_seq(view, parent.created_at)) is not None:
                         tree.add_child(parent, view, seq)
@@ -231,4 +232,5 @@ def _as_source(view: ContextView) -> ForkSource:
 
 def _is_own(fork: ContextView, source: ForkSource) -> bool:
     is_shared = is_public(fork.metadata) or bool((fork.ancestry or NO_ANCESTRY).closed_by)
-    return user_id(fork.metadata.get(OWNER)) == source.owner and (bool(source.owner) or is_shared)
+    owner = user_id(fork.metadata.get(OWNER))
+    return is_shared if owner is None else owner == source.owner

@@ -1,32 +1,31 @@
 """Erases what a user has said in the chats of others, and the answers to it."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
 
 import msgspec
 
 from context_node.service.contexts.writes import Writes
-from context_node.service.origins import is_copy, origin_named_by
 from context_node.service.privacy.descendants import Descendants, Failure
+from context_node.service.privacy.exchanges import Exchanges, Message
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.threads import Threads
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
     ContextTombstoned,
     OutcomeUnknown,
 )
-from context_node.state.api.marks import STEP_OF, Marks
+from context_node.state.api.marks import STEP_OF
 from context_node.state.api.requests import ListContexts, PatchMetadata
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.members import MEMBER
 from context_node.state.shard.sharing import OPT_OUT_KEY
 from context_node.storage.errors import StorageError
-from context_windows.formats.senders import sender_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,31 +103,22 @@ class MemberErasures:
 
     async def said_by(self, context_id: str, user: str, questions: set[str]) -> list[int]:
         """Return the user's messages and the answers to them, and add to the ids `questions`."""
-        seqs, gaps = set[int](), set[int]()
+        exchanges = Exchanges(user, questions)
         async for chunk in self.reads.export(context_id, has_omitted=True):
-            for stored in map(msgspec.json.decode, chunk.splitlines()):
-                seq, turn = stored["seq"], _answered(stored)
-                parent = stored.get("parent", seq - 1)
-                is_appended_answer = turn is None and stored["role"] in ("assistant", "tool")
-                if stored.get("erased"):
-                    if stored["role"] != "user" and (parent in seqs or parent in gaps):
-                        gaps.add(seq)
-                elif sender_of(stored).user == user:
-                    questions.add(stored.get("id") or f"seq-{seq}")
-                    seqs.add(seq)
-                elif turn in questions:
-                    seqs.add(seq)
-                elif is_appended_answer and is_copy(stored):  # Its place says nothing.
-                    seqs.update([seq] if origin_named_by(stored) in gaps else ())
-                elif is_appended_answer and parent in seqs:
-                    seqs.add(seq)
-        return sorted(seqs)
+            messages = [*map(msgspec.json.decode, chunk.splitlines())]
+            late = await self._late_answers(context_id, messages)
+            for message in messages:
+                exchanges.note(message, late.get(message["seq"], 0))
+        return sorted(exchanges.seqs)
+
+    async def _late_answers(self, context_id: str, messages: list[Message]) -> dict[int, int]:
+        """An answer that was appended with its window may have come after somebody's question."""
+        seqs = [at["seq"] for at in messages if "window_version" in at and STEP_OF not in at]
+        # A node of 0.6 does not know the call.
+        if not (seqs and await self.descendants.feature_level.has(ANCESTRY_LEVEL)):
+            return {}
+        return await self.erasures.late_answers(context_id, seqs)
 
     async def _patch(self, context_id: str, patch: dict[str, bool | None]) -> None:
         with suppress(ContextTombstoned):  # It takes erasures, but no patches.
             await self.writes.patch_metadata(context_id, PatchMetadata(patch))
-
-
-def _answered(stored: Mapping[str, Any]) -> str | None:
-    """Return the first question of the turn that has written a message, or its origin."""
-    return Marks.of(stored["metadata"], stored.get(STEP_OF)).turn

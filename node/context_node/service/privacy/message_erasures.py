@@ -52,7 +52,9 @@ from context_node.state.shard.context import Context
 from context_node.state.shard.derived import is_lost
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.shard_state import not_found
+from context_node.state.window.stored_items import recent_info
 from context_windows.window.items import Item
+from context_windows.window.ranges import merged
 
 SOURCES_WAIT_S = 2.0
 """How long an append waits to learn whether the sources of a derived message are erased."""
@@ -165,6 +167,16 @@ class MessageErasures(Operations):
         except ContextNotFound:
             return [0]
         return erased_seqs(context.meta.history.erasures)
+
+    @read(On.SHARD_REPLICA)
+    async def late_answers(self, context_id: str, seqs: list[int]) -> dict[int, int]:
+        """Return those of the messages that the window shows before a question which came first,
+        each with the seq of that question."""
+        replica, context = await find_context(self.shards, context_id)
+        ranges = merged((seq, seq) for seq in seqs)
+        rows = await self.loader.histories.stored_messages(replica, context, ranges)
+        found = {row.seq: recent_info(row.info).precedes for row in rows}
+        return {seq: precedes for seq, precedes in found.items() if precedes}
 
     @read(On.SHARD_LEADER)
     async def quoting_others(self, context_id: str) -> list[int]:

@@ -802,7 +802,8 @@ def _record_message(
         sent,
         _sources(message, revision_of_rules),
     )
-    if history.erasures and has_late_summary(meta, seq, message, opened_version, revision_of_rules):
+    has_losses = bool(history.erasures or history.hiding)
+    if has_losses and has_late_summary(meta, seq, message, opened_version, revision_of_rules):
         blanked = without_summaries(StoredMessage(seq, body, encode_info(info)))
         body, info = blanked.body, info_decoder.decode(blanked.info)
     withheld_seq = meta.sharing.withheld_seq

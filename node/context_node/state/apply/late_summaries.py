@@ -28,12 +28,16 @@ def is_late_summary(meta: ContextMeta, command: RewriteWindow) -> bool:
 def has_late_summary(
     meta: ContextMeta, seq: int, message: PreparedMessage, opened_version: int, revision: int
 ) -> bool:
-    """Whether the answer `seq` has a provider's summary that may repeat an erased message.
-    `opened_version` is the context's version after the answer's first save, or 0 if this is it."""
+    """Whether the answer `seq` has a provider's summary that may repeat an erased or hidden
+    message. `opened_version` is the context's version after the answer's first save, or 0 if this
+    is it."""
     if revision <= 6 or all(part.kind != PROVIDER_SUMMARY for part in message.parts):
         return False
     version = (opened_version or None) if message.window_version is None else message.window_version
-    return may_have_read_erased(meta, seq, version)
+    # Hiding has taken the summaries that were there already out of the window.
+    hidden = () if version is None else meta.hidden()
+    has_read_hidden = any(at.version > (version or 0) and at.newest_seq for at in hidden)
+    return has_read_hidden or may_have_read_erased(meta, seq, version)
 
 
 def may_have_read_erased(meta: ContextMeta, seq: int, window_version: int | None) -> bool:

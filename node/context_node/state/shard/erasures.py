@@ -88,6 +88,7 @@ def omitted(message: StoredMessage) -> StoredMessage:
 def _tombstone(message: StoredMessage, kept: Sequence[str] = _KEPT) -> StoredMessage:
     old, info = _decode(message.body), info_decoder.decode(message.info)
     body: dict[str, Any] = {name: old[name] for name in kept if name in old}
+    body.get("step_of", {}).pop("user", None)
     body |= {"parts": [], "metadata": {}, "erased": True, "token_count": 0}
     body["inserted_at"] = old["inserted_at"]
     info = Info(info.role, 0, (), info.version, info.is_prompt, (), info.opened_version)

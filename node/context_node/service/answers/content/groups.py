@@ -25,12 +25,12 @@ def grouped(rows: Sequence[Row]) -> list[Group]:
     for row in rows:
         if (key := row.key) is not None and not row.is_question:
             group = answers.get(key) or answers.setdefault(key, new_group())
-        elif row.results and row.role != "assistant":
-            group = callers.get(row.results[0].call_id) or new_group()
-        elif row.is_withdrawn and row.role in ("assistant", "tool"):
-            # It has no parts, and a page shows the reason in its place.
+        elif row.is_withdrawn and (row.role in ("assistant", "tool") or row.results):
+            # Its calls are not shown, and a page has the reason in its place.
             is_step = bool(groups) and _follows_withdrawn(groups[-1], row)
             group = groups[-1] if is_step else new_group()
+        elif row.results and row.role != "assistant":
+            group = callers.get(row.results[0].call_id) or new_group()
         elif not row.parts:
             continue  # It is erased, or not for pages.
         elif groups and _goes_on(groups[-1], row):

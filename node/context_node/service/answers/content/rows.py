@@ -52,6 +52,8 @@ class Row:
     """Whether it was stored as a UI message, which marks its own steps."""
     file_key: str
     size_bytes: int
+    erased_key: AnswerKey | None = None
+    """For a tombstone: the answer that it was a step of."""
     parts: list[Part] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
     texts: dict[int, Part] = field(default_factory=dict)
@@ -104,6 +106,7 @@ def read_row(
         is_ui=begins_step or stored.get("source", {}).get("format") == "ai-sdk",
         file_key=stored.get("file_key", ""),
         size_bytes=size_bytes,
+        erased_key=Marks.of_message(stored).key if stored.get("erased") else None,
     )
     if stored.get("erased") and has_variants:  # Otherwise a page would lose its switcher.
         row.parts.append({"type": "data-erased", "data": {}})

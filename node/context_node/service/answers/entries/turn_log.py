@@ -14,7 +14,7 @@ from context_node.cluster.replication.command_needs import id_rows
 from context_node.service.answers.content import calls, tool_parts
 from context_node.service.answers.content.marks import BLANK, as_draft, marks_of, with_marks
 from context_node.service.answers.content.messages import Stored, as_new, has_content
-from context_node.service.answers.entries import estimates, passages, requests, steps
+from context_node.service.answers.entries import askers, estimates, passages, requests, steps
 from context_node.service.answers.entries.steps import Change
 from context_node.service.answers.shared import orphans
 from context_node.service.answers.shared.context_ref import ContextRef
@@ -450,6 +450,11 @@ class TurnLog:
                 append = await estimates.with_usage(
                     ref, self.appends.preparer, last, change, append
                 )
+            if ref.has_members:
+                history, drafts = StoredAnswers(self.histories, ref), [draft] if draft else []
+                named = await askers.with_askers(history, [*append.messages, *drafts], replaces_seq)
+                draft = draft and named.pop()
+                append = replace(append, messages=named)
             if not (ref.exists and ref.meta.approvals == ref.approvals):
                 change = replace(change, approvals=ref.approvals)
             return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)

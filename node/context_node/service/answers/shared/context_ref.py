@@ -15,7 +15,7 @@ from context_node.state.apply.checks import check_active, check_version, conflic
 from context_node.state.apply.switches import all_pins
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta
-from context_node.state.shard.members import member_fields
+from context_node.state.shard.members import MEMBER, member_fields
 from context_node.state.shard.turns import Trial, Turn
 from context_node.state.window.stored_items import info_decoder
 
@@ -96,7 +96,9 @@ class ContextRef:
     @property
     def has_members(self) -> bool:
         """Whether it has or has had any."""
-        return self.exists and bool(member_fields(msgspec.json.decode(self.meta.metadata or b"{}")))
+        if not self.exists or MEMBER.encode() not in self.meta.metadata:  # Every write asks this.
+            return False
+        return bool(member_fields(msgspec.json.decode(self.meta.metadata)))
 
     def is_run_by(self, token: str) -> bool:
         """Whether a turn is running, and was begun with this token."""

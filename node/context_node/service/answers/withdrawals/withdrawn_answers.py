@@ -5,7 +5,7 @@ answer off all pages, and they are hidden from the model. Each step can be repea
 completes a withdrawal that was interrupted.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,6 +20,7 @@ from context_node.service.answers.withdrawals.kept_calls import KeptCalls
 from context_node.service.lookups import Tenants, find_context, find_seq
 from context_node.service.privacy.descendants import Descendant, Descendants
 from context_node.service.routing import On, Operations, write
+from context_node.service.windows.quote_cleanups import Erased
 from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Unprocessable
 from context_node.state.api.requests import MessageName, PatchMetadata
 from context_node.state.api.turns import Withdrawing
@@ -33,6 +34,8 @@ from context_windows.messages.audience import WITHDRAWN
 class WithdrawnAnswers(Operations):
     log: TurnLog
     descendants: Descendants
+    erase_derived: Callable[[str, Erased], Awaitable[None]]
+    """Erases a context's messages that quote these, as the result of a history tool does."""
     tenants: Tenants
 
     @write(On.SHARD_LEADER)
@@ -43,9 +46,7 @@ class WithdrawnAnswers(Operations):
             replica, context = await find_context(self.shards, context_id)
             ref = ContextRef(replica, context_id)
             history = StoredAnswers(self.log.histories, ref)
-            if not how.is_inherited:
-                check_active(context)
-            elif isinstance(name, int) and context.meta.tree.omits(name):
+            if how.is_inherited and isinstance(name, int) and context.meta.tree.omits(name):
                 name = next(iter(await _unkept_copies(history, name)), name)
             seq = find_seq(replica, context, name)
             if not withdrawal_rules.is_withdrawable(named := await history.message(seq)):
@@ -106,6 +107,8 @@ class WithdrawnAnswers(Operations):
         copies = sorted({copy for each in questions for copy in await history.copies(each.seq)})
         # A regeneration has copied a question that waited, and each branch has answered its own.
         asked = {*copies} - {each.seq for each in questions}
+        for question in questions:
+            asked.update(await _regenerations(history, question))
         named = [seq, *sorted(asked - {seq})]
         taken = {each: await history.message(each) for each in copies}
         for each in named:
@@ -119,6 +122,9 @@ class WithdrawnAnswers(Operations):
             taken |= {step.seq: step for step in await self._mark(ref, each, reason)}
         seqs = sorted(each.seq for each in taken.values() if not each.is_erased)
         await self.log.writes.hide_all(ref.id, seqs)
+        if ref.meta.history.derived is not None:
+            async with self.write_locks.lent(ref.id):  # It waits for other erasures.
+                await self.erase_derived(ref.id, {ref.id: seqs})
         with suppress(ContextTombstoned):  # After a restore, its next turn adds the calls.
             for each in named:
                 answer = await whole_answer(history, each)
@@ -181,6 +187,14 @@ class WithdrawnAnswers(Operations):
                 await self.log.close_draft(ref)
             case "nothing":
                 pass
+
+
+async def _regenerations(history: StoredAnswers, question: Stored) -> list[int]:
+    """Return the first message of each variant of a question's answer, if it has several."""
+    answer = await history.answer(question, question.seq)
+    seqs = history.ref.meta.tree.siblings([answer.start_seq]).get(answer.start_seq, ())
+    variants = [await history.message(seq) for seq in seqs]
+    return [each.seq for each in variants if each.marks.question_id == question.name]
 
 
 async def _unkept_copies(history: StoredAnswers, seq: int) -> list[int]:
