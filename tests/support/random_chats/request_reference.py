@@ -153,9 +153,14 @@ class RequestReference:
                 is_last = not named.turn and asked[-1:] == [message.question]
                 is_its_own = is_last or self._answers(named, message.question, new)
                 return request.body.get("question") and is_its_own
-            is_copy = not message.is_kept and self._is_copy(message, named)
-            is_variant = request.body.get("question") and named.turn and named.turn == message.turn
-            return is_copy or is_variant or _is_step_of(message, named, new)
+            is_taken = not message.is_kept and self._is_copy(message, named)
+            if request.body.get("question"):  # A rejected question takes all its answers.
+                asked = [at.question for at in new.path(named.seq) if at.question]
+                is_taken |= bool(named.turn) and named.turn == message.turn
+                is_taken |= not named.turn and any(
+                    self._answers(message, at, new) for at in asked[-1:]
+                )
+            return is_taken or _is_step_of(message, named, new)
         if (writer := request.writer) is None or not (extent := request.body.get("withdraw")):
             return False
         own = self._known.get(writer.seq)

@@ -107,8 +107,8 @@ class WithdrawnAnswers(Operations):
         copies = sorted({copy for each in questions for copy in await history.copies(each.seq)})
         # A regeneration has copied a question that waited, and each branch has answered its own.
         asked = {*copies} - {each.seq for each in questions}
-        for question in questions:
-            asked.update(await _regenerations(history, question))
+        if questions:  # The earlier ones go only because they had no answer here.
+            asked.update(await _answers_to(history, questions[-1]))
         named = [seq, *sorted(asked - {seq})]
         taken = {each: await history.message(each) for each in copies}
         for each in named:
@@ -189,10 +189,11 @@ class WithdrawnAnswers(Operations):
                 pass
 
 
-async def _regenerations(history: StoredAnswers, question: Stored) -> list[int]:
-    """Return the first message of each variant of a question's answer, if it has several."""
-    answer = await history.answer(question, question.seq)
-    seqs = history.ref.meta.tree.siblings([answer.start_seq]).get(answer.start_seq, ())
+async def _answers_to(history: StoredAnswers, question: Stored) -> list[int]:
+    """Return the first message of each variant of the answer that turns have given a question."""
+    if not (start_seq := (await history.answer(question, question.seq)).start_seq):
+        return []
+    seqs = history.ref.meta.tree.siblings([start_seq]).get(start_seq, [start_seq])
     variants = [await history.message(seq) for seq in seqs]
     return [each.seq for each in variants if each.marks.question_id == question.name]
 
