@@ -270,7 +270,8 @@ def test_h8_restored_forks_are_listed_and_lose_the_message_one_by_one(
                         assert all(MARKER.encode() in each for each in await exports(api, names))
                         paths = [f"{name}/messages/{SEQ}" for name in names]
                         erased = [await ask(api, "DELETE", path) for path in paths]
-                        assert [each["forks"] for each in erased] == [[names[1]], [], []]
+                        # The last is listed too, although the fork between them was purged.
+                        assert [each["forks"] for each in erased] == [names[1:], [], []]
                     await new.vacuum()
                     assert not any(MARKER.encode() in each for each in await exports(api, names))
                     assert files_with(tmp_path / str(number), MARKER.encode()) == []

@@ -149,7 +149,8 @@ async def test_w13_a_put_gives_the_previewed_window_and_changes_only_what_was_li
             assert tried.json["after"]["used_tokens"] == new_window["used_tokens"], seed
             assert new_history["messages"] == history["messages"], seed
             listed = {at["name"]: (at["before"], at["after"]) for at in tried.json["changes"]}
-            names = {*old, *new} - COUNTERS - FROM_WINDOW
+            # A restore also reopens the forks, which the change of `status` stands for.
+            names = {*old, *new} - COUNTERS - FROM_WINDOW - {"ancestry"}
             changed = {at: (old.get(at), new.get(at)) for at in names if old.get(at) != new.get(at)}
             # An expiry counts from the write, which comes a moment after the preview.
             promised, real = (each.pop("expires_at", (None, None))[1] for each in (listed, changed))
