@@ -281,7 +281,9 @@ class Interference:
                 del self.expected[index - 1 : index + 1]
         elif change == "summary":
             summary = {"role": "user", "content": "A summary."}
-            chat.compact(summary, through_seq=self._seq(question) - 1)
+            # Without a version, it might have been written before an earlier erasure.
+            version = chat.info().version
+            chat.compact(summary, through_seq=self._seq(question) - 1, if_version=version)
             self.expected[: self.expected.index(("user", question))] = [("user", "A summary.")]
         elif change == "note":
             note = {"id": "n", "role": "assistant", "content": "A note.", "metadata": {"by": "Bo"}}
