@@ -451,9 +451,11 @@ class TurnLog:
                     ref, self.appends.preparer, last, change, append
                 )
             if ref.has_members:
-                history, drafts = StoredAnswers(self.histories, ref), [draft] if draft else []
-                named = await askers.with_askers(history, [*append.messages, *drafts], replaces_seq)
-                draft = draft and named.pop()
+                history = StoredAnswers(self.histories, ref)
+                messages = append.messages if draft is None else [*append.messages, draft]
+                named = await askers.with_askers(history, messages, replaces_seq)
+                if draft is not None:
+                    draft = named.pop()
                 append = replace(append, messages=named)
             if not (ref.exists and ref.meta.approvals == ref.approvals):
                 change = replace(change, approvals=ref.approvals)
