@@ -59,11 +59,24 @@ def test_a_ceiling_for_the_answer_that_is_too_high_lowers_no_budget(store):
     assert (answer.ending, chat.info().token_budget) == ("failed", 20_000)
 
 
-@pytest.mark.parametrize("has_run_a_tool", [False, True])
-def test_h11_an_ask_that_has_run_tools_unseen_is_not_called_again(store, has_run_a_tool):
-    chat = filled(store.context(f"unseen-{has_run_a_tool}", budget=20_000))
-    last = {"role": "tool", "content": "Paid."} if has_run_a_tool else question(1)
-    request = httpx.Request("POST", "http://model.invalid", json={"messages": [last]})
+PAID, REMINDER = {"role": "tool", "content": "Paid."}, {"role": "user", "content": "Be brief."}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("sent", "has_run_a_tool"),
+    [
+        ([question(1), PAID], True),
+        ([question(1), PAID, REMINDER], True),
+        ([question(9, "A tool asks a model of its own.")], True),
+        ([PAID, question(1)], False),
+        ([question(1), REMINDER], False),
+    ],
+)
+def test_h11_an_ask_that_has_run_tools_unseen_is_not_called_again(chat, sent, has_run_a_tool):
+    chat.update(budget=20_000)
+    filled(chat)
+    request = httpx.Request("POST", "http://model.invalid", json={"messages": sent})
     response = httpx.Response(400, text=TOO_LONG, request=request)
     model = Model(httpx.HTTPStatusError("Bad", request=request, response=response))
 
@@ -100,15 +113,39 @@ def test_h11_without_evidence_a_lower_budget_is_for_the_next_question(store, tex
     assert [each.token_budget for each in model.windows] == [20_000, budget]
 
 
-def test_without_evidence_a_refused_question_does_not_block_its_chat(chat):
+def paying_unseen(payments):
     def ask(window):
+        payments.append(window)
         if "poison" in seen_in(window):
             raise Refused("content_filter", has_request=False)
         return "Fine."
 
-    answers = [chat.respond(question(*at), ask).result() for at in enumerate(["poison", "Hi"])]
+    return ask
 
-    assert [(each.ending, each.hidden) for each in answers] == [("failed", ()), ("completed", (1,))]
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("third", "options"), [(question(3), {}), ("q2", {}), (question(3), {"replaces": "q2"})]
+)
+def test_h11_without_evidence_the_next_turn_makes_the_trial(chat, third, options):
+    ask = paying_unseen(payments := [])
+    answers = [chat.respond(asked, ask).result() for asked in (question(1, "poison"), question(2))]
+
+    answers.append(chat.respond(third, ask, **options).result())
+
+    assert [answer.ending for answer in answers] == ["failed", "failed", "completed"]
+    assert (len(payments), answers[-1].hidden) == (3, (1,))
+
+
+def test_a_trial_is_not_inherited_once_its_suspect_is_edited(chat):
+    ask = paying_unseen(payments := [])
+    for asked in question(1, "poison"), question(2):
+        chat.respond(asked, ask).result()
+
+    answer = chat.respond(question(3), ask, replaces="q1").result()
+
+    assert (answer.ending, answer.hidden) == ("completed", ())
+    assert payments[-1].messages == [{"role": "user", "content": "Question 3"}]
 
 
 def test_h11_a_framework_that_has_yielded_a_call_is_not_run_again(store):

@@ -10,7 +10,7 @@ class Refused(Exception):
 
     def __init__(self, message, status_code=400, has_request=True):
         if has_request:
-            self.request = httpx.Request("POST", "http://model.invalid", json={"input": ["Hi"]})
+            self.request = httpx.Request("POST", "http://model.invalid", json={"input": []})
         self.status_code, self.body = status_code, {"error": {"message": message}}
 
 

@@ -198,8 +198,7 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     has_own_tools = not runs_tools and bool(window.body.keys() & {"tools", "toolConfig"})
     if turn.guarded and has_own_tools:
         raise TypeError(f"These tools need an approval: {', '.join(turn.guarded)}. {UNGUARDED}")
-    is_resuming = bool(window.waiting_calls)
-    output = Output(turn, job.read, runs_tools, has_own_tools, is_resuming)
+    output = Output(turn, job.read, window, runs_tools)
     try:
         whole = yield AskModel(window, output)
         yield output.finish(whole)

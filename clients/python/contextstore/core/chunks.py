@@ -256,7 +256,7 @@ class Chunks:
 def check_has_text(response: Any, streamed: str) -> None:
     """Raise `BrokenStream` unless a response has each streamed character, in order. It may have
     more between them, such as reasoning, and other white space."""
-    stored = iter("".join(_texts_in(json_value(response), "text", "content", "refusal")))
+    stored = iter("".join(texts_in(json_value(response), "text", "content", "refusal")))
     if not all(character in stored for character in "".join(streamed.split())):
         raise BrokenStream(
             "The whole response lacks text that was streamed before it. If you make the response"
@@ -279,7 +279,7 @@ def _types(items: list[JsonObject]) -> Counter[str]:
 def _with_reasoning(items: list[JsonObject], streamed: str) -> list[JsonObject]:
     """Return the items of the Responses API with the reasoning that only their deltas have had."""
     thoughts = [item for item in items if _field(item, "type") == "reasoning"]
-    if not streamed.strip() or any(_texts_in(thoughts, "text")):
+    if not streamed.strip() or any(texts_in(thoughts, "text")):
         return items
     summary = [{"type": "summary_text", "text": streamed}]
     if not thoughts:
@@ -287,19 +287,19 @@ def _with_reasoning(items: list[JsonObject], streamed: str) -> list[JsonObject]:
     return [{**item, "summary": summary} if item is thoughts[0] else item for item in items]
 
 
-def _texts_in(value: Any, *names: str) -> Iterator[str]:
+def texts_in(value: Any, *names: str) -> Iterator[str]:
     """Yield the strings that fields with these names have, at any depth."""
     if hasattr(value, "model_dump"):  # An app may put a response together from its SDK's parts.
         value = json_value(value)
     if isinstance(value, list):
         for each in value:
-            yield from _texts_in(each, *names)
+            yield from texts_in(each, *names)
     elif isinstance(value, dict):
         for name, each in value.items():
             if name in names and isinstance(each, str):
                 yield each
             else:
-                yield from _texts_in(each, *names)
+                yield from texts_in(each, *names)
 
 
 def _reasoning_in(delta: JsonObject) -> str:
@@ -308,7 +308,7 @@ def _reasoning_in(delta: JsonObject) -> str:
     if isinstance(text, str) and text:
         return text
     thoughts = [part for part in _as_parts(delta.get("content")) if part.get("type") != "text"]
-    return "".join(_texts_in(thoughts or delta.get("reasoning_details"), "text", "summary"))
+    return "".join(texts_in(thoughts or delta.get("reasoning_details"), "text", "summary"))
 
 
 def _as_parts(content: Any) -> list[JsonObject]:

@@ -27,12 +27,13 @@ from contextstore.core.items import (
 )
 from contextstore.core.messages import JsonObject, extract_messages, json_value
 from contextstore.core.raw_streams import MoreText
-from contextstore.core.refusals import AskAgain, follows_tools, refusal_by
+from contextstore.core.refusals import AskAgain, refusal_by
 from contextstore.core.refused_results import size_of
-from contextstore.core.responses import ToolCall
+from contextstore.core.responses import ToolCall, Window
 from contextstore.core.running_calls import RunningCalls, running_ids
 from contextstore.core.turns import TurnCalls
 from contextstore.core.ui_parts import STEP_START, UiParts, is_tool_part, is_waiting
+from contextstore.core.unseen_tools import is_first_request
 
 FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
 """Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
@@ -46,18 +47,11 @@ class Output:
     """Takes the items of one call of `ask`. Call `finish` after the last."""
 
     def __init__(
-        self,
-        turn: TurnCalls,
-        read: WindowRead,
-        runs_tools: bool,
-        has_own_tools: bool,
-        is_resuming: bool,
+        self, turn: TurnCalls, read: WindowRead, window: Window[Any], runs_tools: bool
     ) -> None:
         self.stream: object = None
         """What `ask` has returned, if it streams."""
-        self._read = read
-        self._has_own_tools = has_own_tools
-        """Whether the window offers tools that `respond` does not run."""
+        self._read, self._window = read, window
         self._turn, self._runs_tools, self._clock = turn, runs_tools, turn.clock
         self._chunks: Chunks | None = None
         """The model's response so far, since the last whole message."""
@@ -68,7 +62,7 @@ class Output:
         self._reasons: list[str] = []
         """The finish reasons of the newest message."""
         self._has_stored = False
-        self._is_resuming = is_resuming
+        self._is_resuming = bool(window.waiting_calls)
         """Whether `ask` was given approved calls, and the model has said nothing since."""
         self._error: Exception | None = None
         self._asks_again = False
@@ -96,16 +90,11 @@ class Output:
         """Report a refusal, unless `ask` may have run a tool. Returns whether to call it again."""
         if refusal is None or self.has_begun or self._turn.state != "running":
             return False
-        has_run_tools = False if self._runs_tools else follows_tools(error, self.stream)
-        if has_run_tools is None and self._ui is not None:  # UI chunks show each call.
-            has_run_tools = False
-        if has_run_tools is None and not self._has_own_tools:
-            # A lower budget lasts until the next question. A trial ends with its turn, so without
-            # another call, a message that the provider refuses would fail every later answer.
-            return (yield from self._turn.begin_trial(refusal))
-        return has_run_tools is False and (
-            yield from self._turn.report_refusal(refusal, self._read)
-        )
+        is_first = self._runs_tools or is_first_request(error, self.stream, self._window.messages)
+        if is_first is None:
+            is_first = self._ui is not None  # UI chunks show each call.
+        # Otherwise the answer's ending tells the node, which keeps its remedy for the next turn.
+        return is_first and (yield from self._turn.report_refusal(refusal, self._read))
 
     def add_quickly(self, item: Any) -> bool:
         """Add more of the text that goes with the heartbeats, which takes no request. Returns False

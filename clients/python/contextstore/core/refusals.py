@@ -13,9 +13,6 @@ from contextstore.core.messages import JsonObject
 BODY_CHARS_MAX = 10_000
 CAUSES_MAX = 5
 
-_TOOL_RESULT = re.compile(
-    r'"role": "tool"|"type": "(tool_result|\w+_call_output)"|"(functionResponse|toolResult)":'
-)
 _ORDINARY_END = re.compile(r"stop|end_turn|complete|length|max_|tool|call|eos", re.IGNORECASE)
 
 
@@ -35,27 +32,10 @@ def refusal_by(reasons: Sequence[str]) -> JsonObject | None:
 
 def refusal_in(error: object) -> JsonObject | None:
     """Return the status and the body with which a request was refused, if it was."""
-    for each in _causes(error):
+    for each in causes(error):
         if isinstance(status := _status(each), int) and (400 <= status < 500 or status == 200):
             return {"status": status, "body": _body(each)[:BODY_CHARS_MAX]}
     return None
-
-
-def follows_tools(error: object, stream: object) -> bool | None:
-    """Whether the refused request ends with a tool's result. An `ask` that yields nothing until its
-    end may have run tools of its own, and only that request tells. Returns None if neither the
-    error nor the SDK's stream that `ask` has returned has the request."""
-    for each in (*_causes(error), stream):
-        with suppress(AttributeError, LookupError, RuntimeError, TypeError, ValueError):
-            sent = json.loads(_request(each).content)
-            items = sent.get("messages") or sent.get("input") or sent["contents"]
-            return bool(_TOOL_RESULT.search(json.dumps(items[-1])))
-    return None
-
-
-def _request(source: Any) -> Any:
-    """OpenAI's error for an event of its stream has no response."""
-    return getattr(source, "response", source).request
 
 
 def _status(error: Any) -> object:
@@ -84,7 +64,7 @@ def _details(error: Any) -> object:
     return getattr(error, "body", None) or getattr(error, "details", None)
 
 
-def _causes(error: object) -> Iterator[Any]:
+def causes(error: object) -> Iterator[Any]:
     """Frameworks wrap their SDK's exceptions."""
     for _ in range(CAUSES_MAX):
         if not isinstance(error, Exception) or isinstance(error, ContextStoreError):

@@ -333,11 +333,6 @@ class TurnCalls:
         self._window = (read, window) if window else None
         return "ask_again" in response
 
-    def begin_trial(self, refusal: JsonObject) -> Steps[bool]:
-        """As `report_refusal`, but returns False if the remedy is a lower budget."""
-        response, _ = yield from self._exchange({"refusal": refusal}, None)
-        return "ask_again" in response and "token_budget" not in response
-
     def start(self, calls: Sequence[ToolCall]) -> Steps[bool]:
         """Get the right to run calls. Returns False if one has come to need an approval since it
         was listed. This raises if the turn has ended."""

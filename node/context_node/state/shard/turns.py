@@ -162,6 +162,7 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     refusals: int = 0
     """How often its model was asked again after a refusal."""
     trial: Trial | None = None
+    """After the ending `failed`, this is the trial with which the next turn begins."""
 
     def after(self, action: Action) -> Turn:
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""

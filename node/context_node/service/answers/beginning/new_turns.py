@@ -8,11 +8,14 @@ from context_node.service.answers.content.answer_search import Answer
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Writer
 from context_node.state.api.turns import TurnResult
-from context_node.state.shard.turns import Caller, Question, Turn
+from context_node.state.shard.turns import Caller, Question, Trial, Turn
 from context_windows.messages.parts import encode_json
 
 
-def new_turn(ref: ContextRef, first: Question, last: Question, writer: Writer) -> Turn:
+def new_turn(
+    ref: ContextRef, first: Question, last: Question, writer: Writer, parent_seq: int | None = None
+) -> Turn:
+    """`parent_seq` is the message that `first` will follow, if that is not stored yet."""
     return Turn(
         first.bare,
         last.bare,
@@ -22,7 +25,17 @@ def new_turn(ref: ContextRef, first: Question, last: Question, writer: Writer) -
         caller=caller_of(ref, writer),
         guarded=writer.guard.guarded,
         judged=writer.guard.judged,
+        trial=_inherited_trial(ref, first, parent_seq),
     )
+
+
+def _inherited_trial(ref: ContextRef, first: Question, parent_seq: int | None) -> Trial | None:
+    """Return the trial that a failed turn has left, if its suspects still lead to this question."""
+    if ref.state != "failed" or (trial := ref.trial) is None:
+        return None
+    tree = ref.meta.tree
+    branch = tree.branch(tree.parent(first.seq) if parent_seq is None else parent_seq)
+    return trial if all(seq in branch and not ref.is_hidden(seq) for seq in trial.seqs) else None
 
 
 def next_turn(ref: ContextRef, answer: Answer, writer: Writer) -> Turn:

@@ -139,7 +139,8 @@ class Questions:
             callers = waiting_callers(ref, writer, question.seq)
             await self.log.add_waiting(ref, [*waiting, question], append, callers)
             return TurnResult("waiting", question.seq)
-        turn = new_turn(ref, waiting[0] if waiting else question, question, writer)
+        after_seq = _parent(ref, append) if ref.exists and not waiting else None
+        turn = new_turn(ref, waiting[0] if waiting else question, question, writer, after_seq)
         await self.log.start(ref, turn, append, writer.first_form)
         return begun(ref, question.seq)
 

@@ -23,7 +23,7 @@ from context_node.state.api.marks import (
     Marks,
     Outcome,
 )
-from context_node.state.shard.turns import Action, Turn
+from context_node.state.shard.turns import Action, Trial, Turn
 from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import NewMessage
 
@@ -51,6 +51,8 @@ class Change:
     """With `ending`: why the answer has failed, for its user and for whoever runs the app."""
     refused: str | None = None
     """With `ending`: the mark of that name."""
+    next_trial: Trial | None = None
+    """With the ending `failed`: the trial with which the next turn begins."""
     pause: Sequence[str] | None = None
     """If the turn is to wait for a person: the calls that need a decision. Empty if the writer has
     named none."""
@@ -232,7 +234,7 @@ def _last_step(old: Turn, turn: Turn, messages: list[NewMessage], change: Change
         last = marks.with_fields(last, reasons)
     last = replace(last, open=last.open or awaits_result)
     # The text that only the writer has may still show that the trial has helped.
-    turn = replace(turn, calls=(), trial=trial if awaits_text else None)
+    turn = replace(turn, calls=(), trial=trial if awaits_text else change.next_trial)
     return Step(turn, [*messages, last], keeps_draft=awaits_text)
 
 

@@ -8,11 +8,12 @@ Hold the context's lock, and decide again after `Stale`.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from context_node.service.answers.content.messages import has_content
 from context_node.service.answers.entries import requests
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals import remedies
@@ -26,6 +27,7 @@ from context_node.state.api.turns import TurnResult
 from context_node.state.apply.switches import all_pins
 from context_node.state.shard.commands import LearnedLimit
 from context_node.state.shard.context import ACTIVE, extra_tokens
+from context_node.state.shard.turns import Trial
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.refusals import Reading, Reason
 from context_windows.window.extents import held_ranges
@@ -80,6 +82,21 @@ class Refusals:
         """Return the mark `REFUSED` for an answer that ends with this refusal."""
         suspects = await self._suspects(ref, refusal)
         return None if suspects is None else suspects.reason_against_own(ref.trial)
+
+    async def trial_for_next_turn(
+        self, ref: ContextRef, refusal: Reading, said: Sequence[NewMessage]
+    ) -> Trial | None:
+        """Return the trial that a failed turn has not made, because its writer could not ask again
+        without the risk of running a tool twice. `said` are the turn's last messages."""
+        if ref.turn.refusals or (suspects := await self._suspects(ref, refusal)) is None:
+            return None
+        history = StoredAnswers(self.log.histories, ref)
+        with ref.unchanged():
+            steps = await history.steps(ref.turn.last.seq, ref.turn.last_seq)
+        # A model that has spoken has accepted the earlier messages.
+        if any(has_content(message.parts) for message in (*steps, *said)):
+            return None
+        return suspects.next_trial(ref.trial)
 
     async def lift_old_limits(self, ref: ContextRef) -> None:
         """Let a question try the whole budget again, because a provider's limit may have risen."""

@@ -252,5 +252,6 @@ class Writers:
         if change.ending == "failed" and (refusal := remedies.refusal_in(output)):
             error = change.error or remedies.sentence_for_user(refusal)
             refused = await self.refusals.mark(ref, refusal)
-            change = dataclasses.replace(change, error=error, refused=refused)
+            trial = await self.refusals.trial_for_next_turn(ref, refusal, messages)
+            change = dataclasses.replace(change, error=error, refused=refused, next_trial=trial)
         return await self.log.write(ref, replace(envelope.append, messages=messages), change)
