@@ -40,6 +40,7 @@ from context_node.http.schema.parsing import parse_query, parse_with_metadata
 from context_node.http.schema.queries import NoQuery
 from context_node.http.tickets import Ticket
 from context_node.http.users import User, no_such_chat, require_role, take_user
+from context_node.state.api.context_keys import ContextKey, was_purged
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
@@ -90,7 +91,7 @@ class Call:
 
     __slots__ = (
         *("environment", "headers", "identity", "limits", "request", "service", "status"),
-        *("role", "user"),
+        *("context_key", "role", "user"),
     )
 
     def __init__(self, request: web.Request, status: int) -> None:
@@ -101,6 +102,8 @@ class Call:
         self.status = status
         self.headers: dict[str, str] = {}
         self.user: User | None = None
+        self.context_key = ContextKey("")
+        """On a route of one context: which life of it the request means."""
         self.role: Role | None = None
         """What the request's reader is to its context. None for the app itself."""
 
@@ -112,9 +115,23 @@ class Call:
         except ContextNotFound:
             raise no_such_chat(context_id) from None
         role = require_role(self.user.role_in(view), least, context_id)
-        self.user = User(self.user.id, view.incarnation)
+        self.user, self.context_key = User(self.user.id, view.key), view.key
         self.role = "visitor" if self.role == "visitor" else role
         return view
+
+    async def check_access(self, least: Role) -> None:
+        """Raise unless the context is the one that the request means, and its user, if it names
+        one, has at least this role."""
+        key = self.context_key
+        if self.user is not None:
+            await self.check_user(key.id, least)
+        elif key.is_bound:
+            self.check_key(await self.service.reads.get_context(key.id))
+
+    def check_key(self, view: ContextView) -> None:
+        """Raise `ContextNotFound` if this is another context than the request means."""
+        if not self.context_key.matches(view.key):
+            raise was_purged(view.id)
 
     @property
     def may_read(self) -> bool:
@@ -216,7 +233,7 @@ def endpoint(route: Route) -> Handler:
         arguments = {name: read(request) for name, read in readers}
         query = request.rel_url.raw_query_string
         if takes_user:
-            call.user, query = take_user(query)
+            call.user, call.context_key, query = take_user(request[CONTEXT_ID], query)
         if route.query is None:
             if query and not route.ignores_query:
                 # This rejects any parameter, so that none is silently ignored.
@@ -229,13 +246,14 @@ def endpoint(route: Route) -> Handler:
             call.role = "visitor"
         if read_typed_body is not None:
             arguments["body"] = await read_typed_body(call)
-        is_checked = call.user is not None and not route.checks_user
+        has_key = call.context_key.is_bound and not route.checks_key
+        is_checked = (call.user is not None or has_key) and not route.checks_user
         if is_checked:
-            await call.check_user(request[CONTEXT_ID], route.role)
+            await call.check_access(route.role)
         result = await route.handler(call, **arguments)
         if is_checked and not (route.is_write or getattr(result, "prepared", False)):
             # Another user may have taken the id during the read.
-            await call.check_user(request[CONTEXT_ID], route.role)
+            await call.check_access(route.role)
         if result is None:
             return web.Response(status=call.status, headers=call.headers)
         return result if isinstance(result, web.StreamResponse) else call.respond(_encode(result))

@@ -132,7 +132,9 @@ class Route:
     role: Role = "owner"
     """What the user of a request with `?user=` must be to its context, at least."""
     checks_user: bool = False
-    """Whether the handler does that check itself."""
+    """Whether the handler does that check itself, and that of `?incarnation=`."""
+    checks_key: bool = False
+    """Whether the handler checks `?incarnation=` itself, if the request names no user."""
     is_frequent: bool = False
     """Whether the route gets much traffic. Such routes are registered first, because the router
     tries paths in order."""

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from context_node.http.responses import Unauthenticated
+from context_node.state.api.context_keys import ContextKey
 
 SEPARATOR = "~"
 ACCESS_S = 3600.0
@@ -54,6 +55,10 @@ class Ticket:
     ends_at: float
     """The Unix time at which this access token stops working entirely. Even streams that are
     already open are closed then."""
+
+    @property
+    def context_key(self) -> ContextKey:
+        return ContextKey(self.context_id, self.incarnation)
 
     @property
     def origin(self) -> tuple[str, str, float]:
@@ -104,7 +109,7 @@ class Tickets:
         expires_at = ticket.ends_at
         # A ticket issued before its context existed would open any later context with this id, so
         # it must stay short-lived.
-        if ticket.incarnation is None:
+        if not ticket.context_key.is_bound:
             expires_at = min(expires_at, self._now() + self.ttl_s)
         return self._sign(replace(ticket, expires_at=expires_at))
 

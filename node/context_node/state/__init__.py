@@ -26,7 +26,8 @@ The library `context_windows` decides what a window contains. These words recur 
 - unit: messages that must stay together, such as a tool call and its result.
 - open, sealed: whether a message can still be updated, or is final.
 - ordinal: a context's number within its shard.
-- incarnation: a number that tells apart successive contexts with the same id.
+- incarnation: a number that tells apart successive contexts with the same id. Compare it
+  only through a `ContextKey`.
 
 The package does no I/O and uses no clock, asyncio or Raft. Types with one instance per message are
 frozen and refer only to older values, so they cannot form a cycle; `gc=False` exempts them from the

@@ -57,6 +57,7 @@ from context_node.raft import (
     ReplicaPanicked,
     Role,
 )
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import Overloaded, StorageLimitExceeded, Unavailable
 from context_node.state.api.results import CommandResult
 from context_node.state.api.views import Totals
@@ -748,6 +749,11 @@ class Replica:
         if context is None:
             context = load_context(context_id, self.machine, self.store, self.rows)
         return context
+
+    def find(self, key: ContextKey) -> Context | None:
+        """As `context`, but None if the context was purged, even if another one has its id."""
+        context = self.context(key.id)
+        return context if context is not None and key.matches(context.key) else None
 
     async def load_window(self, context_id: str) -> None:
         """Load a context's whole window from the database into memory, in small steps so that other

@@ -95,6 +95,8 @@ async def put_context(
         await _check_gaps(call, context_id, Branch([*operation.gaps]))
     if call.user is not None:
         operation = await _for_user(call, call.user, context_id, operation)
+    else:
+        await call.check_access("owner")
     writes = call.service.writes
     if query.if_revision is None:
         is_created, view = await writes.put_context(context_id, operation)
@@ -123,11 +125,11 @@ async def _for_user(call: Call, user: User, context_id: str, operation: PutConte
     try:
         view = await call.service.reads.get_context(context_id)
     except ContextNotFound:
-        if user.incarnation is not None or not user.id:
+        if user.key.is_bound or not user.id:
             raise no_such_chat(context_id) from None
         metadata = with_owner(operation.default_metadata or {}, user.id)
         return msgspec.structs.replace(operation, default_metadata=metadata)
-    is_known = view.status == "active" or user.incarnation is not None
+    is_known = view.status == "active" or user.key.is_bound
     require_role(user.role_in(view) if is_known else None, "owner", context_id)
     return operation
 
@@ -140,6 +142,7 @@ async def get_context(call: Call, context_id: str, query: ContextQuery) -> Conte
     if call.user is not None:
         role = require_role(call.user.role_in(view), "visitor", context_id)
         call.role = call.role or role
+    call.check_key(view)
     return shown_context(call, view)
 
 

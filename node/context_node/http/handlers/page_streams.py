@@ -23,6 +23,7 @@ from context_node.service.pages.page_events import Outdated, PageEvent, PageEven
 from context_node.service.pages.page_reads import UiPage, Viewer, read_page
 from context_node.service.pages.ui_chunks import Chunk
 from context_node.service.streams.subscriptions import Take
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, Overloaded
 from context_node.state.api.views import ContextView, Frame, TurnView
 from context_node.state.shard.members import OWNER, VISIBILITY
@@ -49,7 +50,7 @@ _ACCESS_FIELDS = OWNER, VISIBILITY
 """The metadata by which an app decides who may read a chat."""
 
 
-async def find_chat(call: Call, context_id: str, query: UiQuery) -> ContextView | None:
+async def find_chat(call: Call, context_id: str) -> ContextView | None:
     """Return the context whose owner the app has checked, or that the request's user may read.
     None if there is none."""
     try:
@@ -57,7 +58,7 @@ async def find_chat(call: Call, context_id: str, query: UiQuery) -> ContextView 
     except ContextNotFound:
         return None
     if call.user is None:
-        return view if query.incarnation in (None, view.incarnation) else None
+        return view if call.context_key.matches(view.key) else None
     role = call.user.role_in(view)
     if role is None or call.role not in (None, "visitor", role):
         return None
@@ -70,10 +71,6 @@ def viewer_of(call: Call, query: UiQuery) -> Viewer:
     if call.role in (None, "owner"):
         return Viewer(query.files)
     return Viewer(query.files, partial(page_for, call.role, keeps_places=True))
-
-
-def _expected(call: Call, query: UiQuery) -> str | None:
-    return query.incarnation if call.user is None else call.user.incarnation
 
 
 def turn_of(view: ContextView | None) -> TurnView | None:
@@ -99,8 +96,7 @@ def _chat_state(view: ContextView | None) -> ChatState:
 
 def frames_of(call: Call, view: ContextView, memory: StreamMemory) -> Source:
     """Return the ordinary stream of a context. It ends if that is purged."""
-    bound = StreamQuery(incarnation=view.incarnation)
-    return Source(call, view.id, bound, memory)
+    return Source(call, view.key, StreamQuery(), memory)
 
 
 class _Pause(NamedTuple):
@@ -135,12 +131,12 @@ class PageSource:
     async def open(self, last_event_id: str) -> None:
         """Read the page. It is not sent if the browser has it already."""
         frames = await self._subscribe()
-        self._view = view = await find_chat(self._call, self._context_id, self._query)
+        self._view = view = await find_chat(self._call, self._context_id)
         if view is not None and view.status == "active":
             await self._begin(frames, view, last_event_id)
             return
         self.close()
-        if view is None and _expected(self._call, self._query) in (None, "none"):
+        if view is None and not self._call.context_key.has_existed:
             self._queue(PageEvent("page", page_response(None, UiPage())))
         else:
             self._end_as_deleted()
@@ -248,7 +244,7 @@ class PageSource:
         """Subscribe before each read, so that no change falls between the two. The read then shows
         whether this is still the context whose owner the app has checked."""
         self.close()
-        self._frames = Source(self._call, self._context_id, StreamQuery(), self._memory)
+        self._frames = Source(self._call, ContextKey(self._context_id), StreamQuery(), self._memory)
         await self._frames.open(-1)
         return self._frames
 
@@ -294,7 +290,7 @@ class PageSource:
             is_same &= view.members == known.members
         else:
             is_same &= user.role_in(view) == user.role_in(known)
-        if not (is_same and (view.incarnation, view.status) == (known.incarnation, "active")):
+        if not (is_same and known.key.matches(view.key) and view.status == "active"):
             raise StreamEnd("connect again")
         return view
 

@@ -32,6 +32,7 @@ from context_node.http.schema.responses import UiNode, UiPageResponse, UiTreeRes
 from context_node.service.pages.answer_reads import follow_answer
 from context_node.service.pages.page_reads import UiPage, Viewer, read_page
 from context_node.service.pages.tree_reads import Outline, read_batch, read_outline
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, InvalidRequest, Unavailable
 from context_node.state.api.views import ContextView
 
@@ -46,11 +47,11 @@ async def get_ui_messages(call: Call, context_id: str, query: UiPageQuery) -> we
 
     A chat that is missing or deleted has none.
     """
-    view, page = await find_chat(call, context_id, query), UiPage()
+    view, page = await find_chat(call, context_id), UiPage()
     if view is not None and view.status == "active":
         reads, viewer = call.service.reads, viewer_of(call, query)
         page = await read_page(reads, context_id, viewer, query.limit, query.before)
-        if not await _is_same_chat(call, context_id, view.incarnation):
+        if not await _is_same_chat(call, view.key):
             view, page = None, UiPage()
     is_large = len(page.groups) > 100
     json = await in_thread_if(is_large, lambda: msgspec.json.encode(page_response(view, page)))
@@ -60,7 +61,7 @@ async def get_ui_messages(call: Call, context_id: str, query: UiPageQuery) -> we
 @routes.add("GET", UI + "/tree", READ, PATH, returns=UiTreeResponse)
 async def get_ui_tree(call: Call, context_id: str, query: UiQuery) -> UiTreeResponse | web.Response:
     """Read the messages of all branches as a page shows them, as assistant-ui takes them."""
-    view = await find_chat(call, context_id, query)
+    view = await find_chat(call, context_id)
     if call.role == "visitor":
         raise InvalidRequest("A visitor reads only the active branch.", field="visitor")
     if view is None or view.status != "active":
@@ -72,7 +73,7 @@ async def get_ui_tree(call: Call, context_id: str, query: UiQuery) -> UiTreeResp
         call.request[STREAMED_BYTES] = COPIES * size
         return call.respond(sent(call, _tree_pieces(call, view, viewer, outline)))
     batch = await read_batch(reads, view, viewer, outline, outline.batches[0])
-    if not await _is_same_chat(call, context_id, view.incarnation):
+    if not await _is_same_chat(call, view.key):
         return UiTreeResponse(None, [])
     response = UiTreeResponse(outline.head_id, [UiNode(*each) for each in batch.messages])
     json = await in_thread(msgspec.json.encode, response)
@@ -108,7 +109,7 @@ async def stream_ui_chunks(
     chat. If there is none, the response is 204.
     """
     with call.environment.streams.slot(call.identity, None) as slot:
-        view, found = await find_chat(call, context_id, query), None
+        view, found = await find_chat(call, context_id), None
         if view is not None and view.status == "active":
             with await slot.memory.turn():
                 reads, viewer = call.service.reads, viewer_of(call, query)
@@ -132,7 +133,7 @@ async def _tree_pieces(
     before = b'{"headId":%b,"messages":[' % msgspec.json.encode(outline.head_id)
     for nodes in outline.batches:
         messages, keys = await read_batch(service.reads, view, viewer, outline, nodes)
-        if not await _is_same_chat(call, view.id, view.incarnation):
+        if not await _is_same_chat(call, view.key):
             raise ContextNotFound("The context was purged during the read.", id=view.id)
         json = await in_thread(msgspec.json.encode, [UiNode(*each) for each in messages])
         json = await json_for_clients(before + json[1:-1], keys, view.id, "inline")
@@ -149,7 +150,7 @@ def _is_sender(call: Call, sender: str) -> bool:
     return call.role != "visitor" and sender == ("" if call.role == "owner" else call.user.id)
 
 
-async def _is_same_chat(call: Call, context_id: str, incarnation: str) -> bool:
+async def _is_same_chat(call: Call, key: ContextKey) -> bool:
     """Another user may have taken the id during a read."""
-    view = await find_chat(call, context_id, UiQuery())
-    return view is not None and view.incarnation == incarnation
+    view = await find_chat(call, key.id)
+    return view is not None and key.matches(view.key)

@@ -32,9 +32,9 @@ from context_node.http.routing import CONTEXT, EVENTS, PATH, READ, Routes
 from context_node.http.schema.queries import StreamQuery
 from context_node.http.schema.responses import TicketResponse
 from context_node.http.tickets import EventIds, seq_in
-from context_node.service.service import Service
 from context_node.service.streams.streams import FrameSource
 from context_node.service.streams.subscriptions import BYTES_PER_PULL, Take
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, ContextNotFound, InvalidRequest
 from context_node.state.api.views import Frame
 from context_windows.messages.file_stubs import file_keys, inline_bytes
@@ -116,12 +116,10 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
         )
     if request.get(TICKET) is not None:  # A ticket is for a browser.
         call.role = call.role or "owner"
-    if call.user is not None:
-        query = msgspec.structs.replace(query, incarnation=call.user.incarnation)
     if call.role == "visitor" and query.format != "parts":
         raise InvalidRequest("A visitor's stream has the format parts.", field="format")
     with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
-        source = Source(call, context_id, query, slot.memory)
+        source = Source(call, call.context_key, query, slot.memory)
         await source.open(cursor)
         try:
             if is_websocket:
@@ -142,11 +140,11 @@ async def create_stream_ticket(call: Call, context_id: str) -> TicketResponse:
     instead.
     """
     try:
-        incarnation = await _incarnation(call.service, context_id)
+        key = (await call.service.reads.get_context(context_id)).key
     except ContextNotFound:
-        incarnation = None  # The stream waits for the context.
+        key = ContextKey(context_id)  # The stream waits for the context.
     tickets = call.environment.tickets
-    issued = tickets.issue(context_id, incarnation, call.identity.key_id)
+    issued = tickets.issue(context_id, key.incarnation, call.identity.key_id)
     return TicketResponse(issued, tickets.ttl_s)
 
 
@@ -158,19 +156,18 @@ class Source:
     """
 
     def __init__(
-        self, call: Call, context_id: str, query: StreamQuery, memory: StreamMemory
+        self, call: Call, key: ContextKey, query: StreamQuery, memory: StreamMemory
     ) -> None:
         self._memory = memory
         self._pull_bytes = BYTES_PER_PULL + call.limits.message_bytes_max
         self._call, self._service = call, call.service
         self._tickets = call.environment.tickets
-        self._context_id = context_id
+        self._context_id = key.id
         self._format, self._media = query.format, query.media
         self._ticket = call.request.get(TICKET)
-        self._incarnation = None if query.incarnation is None else int(query.incarnation)
-        """The context that the stream is bound to, or None while any with this id will do."""
-        if self._ticket is not None and self._ticket.incarnation is not None:
-            self._incarnation = self._ticket.incarnation
+        self._key = key
+        if self._ticket is not None and self._ticket.context_key.is_bound:
+            self._key = self._ticket.context_key
         self._events = ReaderEvents()
         self._subscription: FrameSource | None = None
         self._kept: Frame | None = None
@@ -191,7 +188,7 @@ class Source:
                 self._context_id, cursor, self._format
             )
         except ContextNotFound:
-            if cursor > 0 or self._incarnation is not None:
+            if cursor > 0 or self._key.is_bound:
                 raise  # The context has existed.
             return
         try:
@@ -284,15 +281,15 @@ class Source:
     async def _check_incarnation(self) -> None:
         """Raise `ContextNotFound` if the context that the client or its ticket means was purged,
         even if a new context has reused its id."""
-        if self._ticket is None and self._incarnation is None:
+        if self._ticket is None and not self._key.is_bound:
             return
-        present = await _incarnation(self._service, self._context_id)
-        if self._incarnation not in (None, present):
+        present = (await self._service.reads.get_context(self._context_id)).key
+        if not self._key.matches(present):
             raise ContextNotFound("The context of this stream was purged.", id=self._context_id)
         # A ticket that was issued before the context existed is bound to the context from now on.
-        self._incarnation = present
+        self._key = present
         if self._ticket is not None:
-            self._ticket = replace(self._ticket, incarnation=present)
+            self._ticket = replace(self._ticket, incarnation=present.incarnation)
 
 
 async def with_files(
@@ -306,10 +303,6 @@ async def with_files(
     async with memory.sending_file():
         async for piece in call.service.files.inline_in_chunks(context_id, data, keys):
             yield piece
-
-
-async def _incarnation(service: Service, context_id: str) -> int:
-    return int((await service.reads.get_context(context_id)).incarnation)
 
 
 def _cursor(request: web.Request, query: StreamQuery) -> int:

@@ -206,6 +206,8 @@ async def stop_answers(call: Call, context_id: str, body: StopBody) -> StopRespo
     """
     service, name = call.service, body.turn or body.seq
     view = None if call.user is None else await call.check_user(context_id, "member")
+    if view is None:
+        await call.check_access("member")
     if isinstance(name, str):
         with suppress(MessageNotFound):
             seq = await shown_seq(service.reads, context_id, name)
@@ -234,14 +236,13 @@ async def _with_stored_names(call: Call, context_id: str, body: TurnBody) -> Tur
     return body
 
 
-def _asking_user(call: Call, context_id: str, body: TurnBody) -> tuple[str | None, int | None]:
-    """Return the user who asks, and the incarnation that the app has checked."""
+def _asking_user(call: Call, context_id: str, body: TurnBody) -> str | None:
     owner = None if body.owner is UNSET else str(body.owner)
     if (user := call.user) is None:
-        return owner, None
-    if owner not in (None, user.id) or user.incarnation == "none" or not user.id:
+        return owner
+    if owner not in (None, user.id) or not user.id:
         raise no_such_chat(context_id)
-    return user.id, None if user.incarnation is None else int(user.incarnation)
+    return user.id
 
 
 def _check_one_kind(body: TurnBody) -> None:
@@ -338,7 +339,6 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         replaces=body.replaces,
     )
     token = valid_id(body.token or secrets.token_hex(16), TOKEN_CHARS_MAX, "token")
-    owner, incarnation = _asking_user(call, context_id, body)
     return Begin(
         token,
         append,
@@ -351,8 +351,8 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         decisions=body.decisions or (),
         recovery=body.recovery,
         is_takeover=body.takeover,
-        owner=owner,
-        incarnation=incarnation,
+        owner=_asking_user(call, context_id, body),
+        incarnation=call.context_key.incarnation,
         name=body.name,
         wants_query=body.passages,
         needs_approval=body.needs_approval,

@@ -17,6 +17,7 @@ from context_node.http.schema import parsing
 from context_node.http.schema.bodies import CallBody, CompactBody, UsageBody
 from context_node.http.schema.queries import WindowQuery
 from context_node.http.schema.responses import FormattedWindow, RewriteResponse, WindowResponse
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import InvalidRequest, Unprocessable
 from context_node.state.api.requests import (
     TOKEN_BUDGET_MAX,
@@ -146,6 +147,9 @@ async def compact_context(call: Call, context_id: str, key: str | None) -> Rewri
     limits = call.limits
     upload = await read_upload(call, context_id, is_replacement=True)
     body, is_repaired = parsing.decode_repaired(upload.json, _COMPACT, limits.json_depth_max)
+    meant = call.context_key
+    if body.if_incarnation is not None:
+        meant = ContextKey.parse(context_id, body.if_incarnation)
     operation = Compact(
         replacement=await upload.read_messages(body.replacement or (), None, "replacement"),
         covers=_covers(body),
@@ -154,7 +158,7 @@ async def compact_context(call: Call, context_id: str, key: str | None) -> Rewri
         rebuild=body.rebuild is True,
         replace_system=body.replace_system is True,
         key=key,
-        if_incarnation=None if body.if_incarnation is None else int(body.if_incarnation),
+        if_incarnation=meant.incarnation,
     )
     result = await call.service.compactions.compact(context_id, operation)
     return RewriteResponse(result.version, is_repaired or UNSET, result.is_discarded or UNSET)

@@ -69,7 +69,8 @@ class UserQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Make the request for this user, who is empty if not signed in. It then gets only what the
     context's owner, a member or a visitor may have, and otherwise 404."""
     incarnation: Annotated[str, Meta(pattern="^([0-9]{1,19}|none)$")] | None = None
-    """With `user`: the `incarnation` of the context that you mean. Any other is missing."""
+    """The `incarnation` of the context that you mean, or `none` if it was missing. Any other
+    context with this id counts as missing. Send it whenever a stream reconnects."""
 
 
 class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -104,9 +105,6 @@ class UiQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The beginning of the URL under which the page can get a file. The file's SHA-256 is appended.
     Without it, files come as data URLs."""
     visitor: Visitor = False
-    incarnation: Annotated[str, Meta(pattern="^([0-9]{1,19}|none)$")] | None = None
-    """The `incarnation` of the context whose owner you have checked, or `none` if it was missing.
-    Any other context with this id counts as missing."""
 
 
 class UiPageQuery(UiQuery, frozen=True):
@@ -295,9 +293,6 @@ class StreamQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Format = "parts"
     media: Media = "inline"
     visitor: Visitor = False
-    incarnation: Annotated[str, Meta(pattern="^[0-9]{1,19}$")] | None = None
-    """The `incarnation` of the context that you mean. If that was purged, the response is 404, even
-    if another context has its id now. Send it whenever you reconnect."""
     ticket: Annotated[str, Meta(max_length=512)] | None = None
     """A short-lived token from `POST /v1/contexts/{id}/stream-ticket`, for browsers that cannot
     send an API key in a header."""

@@ -24,6 +24,7 @@ from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.archive.rows import ArchivedContext
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, Unprocessable, accepted
 from context_node.state.shard.audit import PURGE
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
@@ -365,11 +366,11 @@ class Copier:
         if not error.held.keys() <= led.lost.keys():
             logger.error("%s", error, extra={"event": "archive_messages_missing"})
         led.files.clear()  # The archive may have lost files too.
-        incarnations = {one.context_id: one.incarnation for one in contexts}
+        keys = {row.context_id: ContextKey(row.context_id, row.incarnation) for row in contexts}
         for context_id, held in error.held.items():
             led.again.pop(context_id, None)
-            context = replica.context(context_id)
-            if context is None or context.meta.incarnation != incarnations[context_id]:
+            context = replica.find(keys[context_id])
+            if context is None:
                 continue  # purged in the meantime: nothing is missing
             if held >= context.meta.archive.trimmed_seq:
                 led.again[context_id] = held

@@ -21,6 +21,7 @@ from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.cluster.replication.replica_store import ReplicaStore
 from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, accepted
 from context_node.state.api.results import Begun
 from context_node.state.api.usage import Payer
@@ -412,8 +413,8 @@ class Scheduler:
         If the messages or the policy have changed meanwhile, the attempt is cancelled. This keeps a
         message that was just erased from being sent out.
         """
-        current = replica.context(run.context_id)
-        if current is None or current.meta.incarnation != run.incarnation:
+        current = replica.find(ContextKey(run.context_id, run.incarnation))
+        if current is None:
             return False
         is_stale = current.was_rewritten_since(run.version, *run.covers)  # as by an erasure
         plan = replica.plan(current, self._rules)
@@ -504,8 +505,8 @@ class Scheduler:
         replica = self._shards.held(run.key[0])
         if replica is None or not replica.leads:
             return  # The run ends at its deadline.
-        context = replica.context(run.context_id)
-        if context is None or context.meta.incarnation != run.incarnation:
+        context = replica.find(ContextKey(run.context_id, run.incarnation))
+        if context is None:
             return  # The context was purged. Another one may have its id, with runs of its own.
         now_ms = self._time(replica)
         if (due := self.due.get(run.key)) is not None:

@@ -17,6 +17,7 @@ from context_node.service.lookups import (
 from context_node.service.preparation import MessagePreparer, tools_in_force
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import Unprocessable, accepted
 from context_node.state.api.requests import Compact
 from context_node.state.api.results import Rewritten
@@ -109,7 +110,7 @@ class Compactions(Operations):
         )
         # Last, because the context may be purged while the messages are counted.
         present = require_context(replica, context_id)
-        if request.if_incarnation not in (None, present.meta.incarnation):
+        if not ContextKey(context_id, request.if_incarnation).matches(present.key):
             raise conflict(present, "The context was purged, and another one has its id now.")
         return replica, command
 

@@ -27,6 +27,7 @@ from context_node.service.routing import On, Operations, read, write
 from context_node.service.sources import sources_of
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.quote_cleanups import Erased, QuoteCleanups
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, ArchiveUnavailable, ContextNotFound, accepted
 from context_node.state.api.marks import Marks
 from context_node.state.api.results import Rewritten
@@ -233,8 +234,8 @@ class MessageErasures(Operations):
         self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
     ) -> Rewritten:
         await replica.flusher.stored()
-        context = replica.context(context_id)
-        if context is None or context.meta.incarnation != incarnation:
+        context = replica.find(ContextKey(context_id, incarnation))
+        if context is None:
             raise not_found(context_id)
         check_seq(context.meta, seq)
         command = EraseMessage(context_id, self.now_ms(), self.rules, incarnation, seq, actor=actor)

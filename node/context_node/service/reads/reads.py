@@ -15,6 +15,7 @@ from context_node.service.chosen_branch import find_for_history, find_on_chosen_
 from context_node.service.history import HistoryReader, with_export_marks, with_patches
 from context_node.service.lookups import describe_context, find_context, find_seq
 from context_node.service.routing import On, Operations, read
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.api.requests import Shown
 from context_node.state.api.views import ContextView, Page
@@ -232,7 +233,7 @@ class Reads(Operations):
                 messages that were left out.
         """
         replica, context = await find_context(self.shards, context_id)
-        if context.meta.incarnation != incarnation:
+        if not ContextKey(context_id, incarnation).matches(context.key):
             raise not_found(context_id)
         ranges = (Tree() if has_all else context.meta.tree).branch(last).between(first, last)
         rows = await self.histories.read(replica, context, ranges, bytes_max=EXPORT_BYTES)

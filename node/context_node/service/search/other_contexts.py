@@ -35,6 +35,7 @@ from context_node.service.search.searches import (
     candidate_scores,
     joined_matches,
 )
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, ArchiveUnavailable
 from context_node.state.api.searches import Hits, ProfileEntry
 from context_node.state.search import ranking
@@ -284,8 +285,8 @@ class OtherContexts(Operations):
         found: list[Said] = []
         for (context_id, incarnation), own in seqs.items():
             await pause(replica)
-            context = replica.context(context_id)
-            if context is None or context.meta.incarnation != incarnation:
+            context = replica.find(ContextKey(context_id, incarnation))
+            if context is None:
                 continue
             ranges = merged((seq, seq) for seq in self._shared_seqs(replica, context, peers, own))
             rows = []

@@ -36,6 +36,7 @@ from context_node.service.search.searcher import (
     match_words,
     word_weights,
 )
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ArchiveUnavailable, ContextNotFound, Unprocessable
 from context_node.state.api.requests import ListContexts, Shown
 from context_node.state.api.searches import (
@@ -291,7 +292,8 @@ class Searches(Operations):
                 return close, "partial"
             await pause(replica)
             found = _find(replica, [each.id]).get(each.id)
-            if found is None or found[1].incarnation != each.incarnation:
+            key = ContextKey(each.id, each.incarnation)
+            if found is None or not key.matches(ContextKey(each.id, found[1].incarnation)):
                 continue
             close[each.id], own = await embeddings.related(
                 each.id, found[1], each.searched.branch, text
@@ -324,8 +326,8 @@ class Searches(Operations):
         wanted = []
         for candidate, score in scored:
             await pause(replica)
-            context = replica.context(candidate.context_id)
-            if context is not None and context.meta.incarnation == candidate.incarnation:
+            context = replica.find(ContextKey(candidate.context_id, candidate.incarnation))
+            if context is not None:
                 wanted.append((context, candidate.seq, score))
         return await self._hits(replica, wanted, weights, archive_wait_s, own_id)
 

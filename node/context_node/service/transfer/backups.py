@@ -37,6 +37,7 @@ from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.loads import Loads, check_countable
 from context_node.state.api.ancestry import ANCESTRY_LEVEL
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import (
     ApiError,
     FileNotFound,
@@ -329,7 +330,8 @@ class Backups(Operations):
         incarnation = replica.machine.restore.archived_incarnation
         present = replica.context(context_id)
         is_purged = completion is not None and 0 in completion.erasures
-        if present is None or not (is_purged or present.meta.incarnation == incarnation):
+        is_loaded = replica.find(ContextKey(context_id, incarnation)) is not None
+        if present is None or not (is_purged or is_loaded):
             await self.loads.load_archived(replica, context_id, part, completion, actor)
         # Only the purge of a context deletes its rows in the archive.
         if is_purged:

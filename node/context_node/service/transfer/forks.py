@@ -32,6 +32,7 @@ from context_node.service.transfer.loads import Loads
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY, Closure
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import (
     ApiError,
     ContextExists,
@@ -401,8 +402,8 @@ def _unchanged(replica: Replica, source_id: str, point: ForkPoint) -> Context:
     Raises `ContextNotFound` if the context is gone. Raises `Stale` if the copy must start over, for
     example because a message has been erased.
     """
-    source = replica.context(source_id)
-    if source is None or source.meta.incarnation != point.incarnation:
+    source = replica.find(ContextKey(source_id, point.incarnation))
+    if source is None:
         raise not_found(source_id)
     if len(source.meta.history.erasures) != point.erasures:
         raise Stale("A message of the source was just erased.")

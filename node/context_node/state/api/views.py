@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from context_node.state.api.ancestry import Ancestry
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.fields import (
     ANY_WINDOW,
     Budget,
@@ -181,6 +182,10 @@ class ContextView(msgspec.Struct, frozen=True):
     role: Role | UnsetType = UNSET
     """With the parameter `user`: what that user is to the context."""
     ancestry: Ancestry | UnsetType = UNSET
+
+    @property
+    def key(self) -> ContextKey:
+        return ContextKey.parse(self.id, self.incarnation)
 
 
 class StoredContext(NamedTuple):

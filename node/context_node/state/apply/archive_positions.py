@@ -7,6 +7,7 @@ chat. Messages in a window are always stored on the nodes.
 
 from collections.abc import Iterable
 
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import Unprocessable
 from context_node.state.shard.commands import NoteArchived, StoredMessage, UseArchive
 from context_node.state.shard.context import ArchivePosition, Context, rowid
@@ -38,9 +39,8 @@ def note_archived(state: ShardState, command: NoteArchived) -> None:
     and timestamps stay the same."""
     gone: dict[int, list[tuple[int, int]]] = {}
     for reached in command.archived:
-        context = state.contexts.get(reached.context_id)
-        # The report may be about a purged context whose id has been reused.
-        if context is None or context.meta.incarnation != reached.incarnation:
+        context = state.find(ContextKey(reached.context_id, reached.incarnation))
+        if context is None:
             continue
         meta = context.meta
         if meta.archive.epoch != state.archive_epoch:

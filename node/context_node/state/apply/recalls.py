@@ -11,6 +11,7 @@ from collections.abc import Sequence, Set
 
 from msgspec.structs import replace
 
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.searches import RecallResult, skipped
 from context_node.state.shard.commands import Candidates, Shared
 from context_node.state.shard.context import Context, ContextMeta
@@ -86,7 +87,7 @@ def compact_with_recall(
     window, meta, shared = context.window, context.meta, candidates.shared
     window.settle()
     # The search results may belong to a purged context with the same id.
-    if candidates.incarnation != meta.incarnation:
+    if not ContextKey(context.id, candidates.incarnation).matches(context.key):
         return compact(window, plan, came), skipped(candidates.skipped or "no_match")
     is_offered = False
     if shared is not None and shared.profile is not None and profile_block(window.items) is None:

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.state.api.ancestry import NO_ANCESTRY, Ancestry
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import Attention
 from context_node.state.api.results import CommandResult
@@ -767,6 +768,10 @@ class Context:
     """The files attached to the context's messages, by SHA-256. Their content is stored
     separately."""
     _terms: tuple[object, frozenset[int]] | None = None
+
+    @property
+    def key(self) -> ContextKey:
+        return ContextKey(self.id, self.meta.incarnation)
 
     @property
     def status(self) -> Status:

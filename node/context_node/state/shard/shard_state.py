@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
 from context_node.state.api.results import CommandResult
 from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
@@ -415,10 +416,15 @@ class ShardState:
         Pass `incarnation`, the unique number that a context gets at its creation, to also reject a
         context that has been deleted and recreated under the same id.
         """
-        context = self.contexts.get(command.context_id)
-        if context is None or incarnation not in (None, context.meta.incarnation):
+        context = self.find(ContextKey(command.context_id, incarnation))
+        if context is None:
             raise not_found(command.context_id)
         return context
+
+    def find(self, key: ContextKey) -> Context | None:
+        """Return the loaded context that a key means, and never a later one with its id."""
+        context = self.contexts.get(key.id)
+        return context if context is not None and key.matches(context.key) else None
 
     def remove(self, context: Context) -> None:
         """Delete a context from the shard, with all its rows."""

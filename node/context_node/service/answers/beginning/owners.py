@@ -4,6 +4,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers.shared.context_ref import ContextRef
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound
 from context_node.state.api.requests import Append, CallSettings, PutContext
 from context_node.state.api.turns import Begin
@@ -18,7 +19,7 @@ async def checked_append(ref: ContextRef, request: Begin, user: str) -> Append:
     if _sender(ref, request, user) is not None:
         return append
     await ref.replica.read_barrier()  # This replica may not have heard of the user yet.
-    if ref.exists or not (append.create and user) or request.incarnation is not None:
+    if ref.exists or not (append.create and user) or _key(ref, request).is_bound:
         require_sender(ref, request, user)
         return append
     call = append.settings or CallSettings(PutContext())
@@ -37,10 +38,14 @@ def require_sender(ref: ContextRef, request: Begin, user: str) -> str:
     return sender
 
 
+def _key(ref: ContextRef, request: Begin) -> ContextKey:
+    return ContextKey(ref.id, request.incarnation)
+
+
 def _sender(ref: ContextRef, request: Begin, user: str) -> str | None:
     if not ref.exists or ref.meta.status != ACTIVE:
         return None
-    if request.incarnation not in (None, ref.meta.incarnation):
+    if not _key(ref, request).matches(ref.context.key):
         return None
     role = role_of(msgspec.json.decode(ref.meta.metadata or b"{}"), user)
     return {"owner": "", "member": user}.get(role or "")

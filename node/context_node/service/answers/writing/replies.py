@@ -75,10 +75,10 @@ class Replies:
         view = None if ref.newest is None else ref.turn.view
         if envelope.read is None or not result.is_own:
             return TurnStep(result, view)
-        incarnation = ref.meta.incarnation
+        key = ref.context.key
         attempt = partial(self._window, ref, envelope, envelope.read, result.draft_seq)
         window = await self.log.write_locks.repeat(ref.id, attempt)
-        if not ref.exists or ref.meta.incarnation != incarnation:  # It was purged during the read.
+        if ref.replica.find(key) is None:  # It was purged during the read.
             raise not_found(ref.id)
         return TurnStep(result, view, window)
 
