@@ -509,6 +509,11 @@ export interface components {
              * @description RFC 3339, UTC, with milliseconds.
              */
             expires_at?: string;
+            /**
+             * Format: date-time
+             * @description For a context that was deleted with `purge_after`: when that time ends.
+             */
+            purge_at?: string;
             /** @description Clearing a context hides its earlier messages from the model. This is the seq up to which the context has been cleared. */
             cleared_seq?: number;
             /** @description The tools whose calls wait for a person's decision, as far as a request has named them. */
@@ -1043,6 +1048,7 @@ export interface components {
             user: unknown;
             data: unknown;
             settings: Record<string, unknown>;
+            incarnation?: string;
         };
         /**
          * TicketResponse

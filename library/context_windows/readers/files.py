@@ -157,6 +157,8 @@ class Conversation:
     """The sequence number of the active branch's last message; None if the file does not specify
     it."""
     is_deleted: bool = False
+    purge_at: str | None = field(default=None, kw_only=True)
+    """When a deleted conversation is to be purged, as RFC 3339."""
     withheld_seq: int = 0
     """Messages up to this sequence number must not be recalled in the user's other chats; 0 if
     there is no such restriction."""
@@ -655,6 +657,8 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
     is_deleted = others.get("deleted") is True
     if is_deleted:
         del others["deleted"]
+    has_purge_time = is_deleted and isinstance(others.get("purge_at"), str)
+    purge_at = others.pop("purge_at") if has_purge_time else None
     context_id = _context_id(given, record)
     if given is not None and context_id != str(given):
         others = {"id": given, **others}
@@ -670,6 +674,7 @@ def _from_messages(record: dict[str, Any], roles: Mapping[str, str]) -> Conversa
         named_policy=named,
         head_seq=head_seq,
         is_deleted=is_deleted,
+        purge_at=purge_at,
         withheld_seq=withheld_seq,
         cleared_seq=cleared_seq,
         ancestry=ancestry,

@@ -265,8 +265,8 @@ def cors_headers(origin: str, allowed: frozenset[str]) -> Mapping[str, str]:
         "Access-Control-Allow-Origin": "*" if "*" in allowed else origin,
         "Vary": "Origin",
         "Access-Control-Expose-Headers": (
-            "Content-Range, ETag, Location, Retry-After, X-Context-Leader, X-Context-Node,"
-            " X-Request-Id"
+            "Content-Range, ETag, Location, Retry-After, X-Context-Incarnation,"
+            " X-Context-Leader, X-Context-Node, X-Request-Id"
         ),
     }
 

@@ -51,6 +51,7 @@ from context_node.state.api.errors import (
 from context_node.state.api.usage import Payer
 from context_node.state.api.views import ContextView, Role
 from context_node.state.shard.audit import Actor, AuditEvent, Cause, subject_hash
+from context_node.state.shard.retention import LIFE_LEVEL
 from context_windows.preparation.fields import SEQ_MAX
 
 REQUEST_ID = web.RequestKey("request_id", str)
@@ -163,6 +164,16 @@ class Call:
         if limit > self.limits.page_messages_max:
             most = self.limits.page_messages_max
             raise InvalidRequest(f"limit is at most {most}.", field="limit")
+
+    @property
+    def may_name_incarnation(self) -> bool:
+        """Whether every node takes `?incarnation=` without a user. A node of 0.6 does not."""
+        return self.service.feature_level.reached() >= LIFE_LEVEL
+
+    def report_incarnation(self, incarnation: int | None) -> None:
+        """Tell the caller which context it has reached, so that its later requests can name it."""
+        if incarnation is not None and self.may_name_incarnation:
+            self.headers["X-Context-Incarnation"] = str(incarnation)
 
     def report_created(self, context_id: str) -> None:
         """Set the status 201 and the `Location` header for a newly created context."""

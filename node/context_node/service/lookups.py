@@ -261,6 +261,7 @@ def context_view(
         tools=shown_setting(own.tools),
         retention=config.retention or UNSET,
         expires_at=UNSET if expires_at_ms is None else timestamp(expires_at_ms),
+        purge_at=UNSET if meta.purge_at_ms is None else timestamp(meta.purge_at_ms),
         cleared_seq=(meta.history.hiding and meta.history.hiding.cleared_seq) or UNSET,
         needs_approval=meta.approvals.always or UNSET,
         may_need_approval=meta.approvals.conditional or UNSET,

@@ -8,9 +8,12 @@ of one request. One that fails does not stop the others.
 """
 
 import asyncio
+import math
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from functools import partial
 from hashlib import blake2b
 from itertools import accumulate
@@ -38,7 +41,7 @@ from context_windows.readers.attachments import (
     with_files,
 )
 from context_windows.readers.files import Conversation, ConversationFile, Entry
-from context_windows.readers.rows import InvalidRecord
+from context_windows.readers.rows import InvalidRecord, column_time
 from context_windows.readers.text import printable
 from context_windows.readers.transcripts import GOES_BACKWARDS
 from contextstore import AsyncStore, Conflict, TooLarge
@@ -190,7 +193,11 @@ class Importer:
             await self._client.request("PUT", path, {"withheld_seq": conversation.withheld_seq})
         if conversation.is_deleted:
             # Each fork has the visibility that the file gives it.
-            await self._client.request("DELETE", f"{path}?keep_forks=true")
+            query = "keep_forks=true"
+            if purge_at := column_time(conversation.purge_at):
+                left_s = math.ceil(datetime.fromisoformat(purge_at).timestamp() - time.time())
+                query += f"&purge_after={max(1, left_s)}s"
+            await self._client.request("DELETE", f"{path}?{query}")
 
     async def _switch(self, path: str, head: int | None, count: int) -> None:
         """Make an imported chat show the branch that ends at seq `head`. A chat has several

@@ -32,6 +32,7 @@ from context_node.http.schema.responses import AppendResponse, Problem, TurnResp
 from context_node.service.appends.appends import Stepped
 from context_node.service.pages.shown_ids import last_shown
 from context_node.service.service import Service
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import (
     ApiError,
     ContextNotFound,
@@ -92,6 +93,7 @@ _encode = msgspec.json.Encoder().encode
     body=AppendBody,
     returns=AppendResponse,
     role="member",
+    checks_key=True,  # The leader does, which saves a read.
 )
 async def append_messages(
     call: Call, context_id: str, query: AppendQuery, key: str | None
@@ -121,6 +123,7 @@ async def append_messages(
             # A slow window must leave time to report that the append has succeeded.
             timeout_s = limits.request_timeout_s / 2
             step = await service.appends.step(context_id, operation, read, timeout_s)
+    call.report_incarnation(step.appended.incarnation)
     response = _response(call, step.appended, operation.batch, is_repaired)
     return response if read is None else await respond_with_window(call, context_id, response, step)
 
@@ -139,12 +142,17 @@ def _operation(
         messages = [_with_window_version(message, body.window_version) for message in messages]
     if body.parent is not None and body.replaces is not None:
         raise InvalidRequest("Give either parent or replaces, not both.", field="replaces")
+    key_meant = call.context_key
+    if query.unless_answer and call.user is None and not _is_answer(messages[0]):
+        key_meant = ContextKey(context_id)
+    may_create = not (key_meant.is_bound or (query.unless_answer and _is_answer(messages[0])))
     operation = Append(
         messages=messages,
         batch=body.messages is not None,
         if_version=body.if_version,
         if_seq=body.if_seq,
-        create=query.create and not (query.unless_answer and _is_answer(messages[0])),
+        create=query.create and may_create,
+        incarnation=key_meant.incarnation,
         key=key,
         model=query.model,
         model_family=query.model_family,

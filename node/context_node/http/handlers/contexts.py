@@ -71,6 +71,7 @@ from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
 from context_node.state.shard.branches import Branch, count_in
 from context_node.state.shard.members import MEMBER, role_of, with_owner
+from context_node.state.shard.retention import LIFE_LEVEL, retention_ms
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
 from context_windows.messages.parts import encode_json
@@ -91,6 +92,11 @@ async def put_context(
     Omitted fields keep their values. A PUT without changes writes nothing. A PUT on a deleted
     context restores it, and reopens the forks that its deletion has closed."""
     operation = await _put(call, body, key)
+    if query.if_missing:
+        if query.if_revision is not None or body.withheld_seq or operation.gaps:
+            text = "if_missing cannot be combined with if_revision, withheld_seq or gaps."
+            raise InvalidRequest(text, field="if_missing")
+        operation = msgspec.structs.replace(operation, if_missing=True)
     if operation.gaps:
         await _check_gaps(call, context_id, Branch([*operation.gaps]))
     if call.user is not None:
@@ -143,6 +149,7 @@ async def get_context(call: Call, context_id: str, query: ContextQuery) -> Conte
         role = require_role(call.user.role_in(view), "visitor", context_id)
         call.role = call.role or role
     call.check_key(view)
+    call.report_incarnation(view.key.incarnation)
     return shown_context(call, view)
 
 
@@ -152,12 +159,17 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
 
     By default this is a soft delete: the context can still be read, but rejects writes. With
     `purge=true`, its history and window are permanently erased. If the bucket of files may keep
-    erased files, the header `X-Erasure-Advice` says so.
+    erased files, the header `X-Erasure-Advice` says so. With `purge_after`, that happens later,
+    unless the context is restored.
 
     The owner's public forks become private, unless `keep_forks` is set. No fork is deleted.
     """
     writes, prefix = call.service.writes, await closed_prefix(call, query.keep_forks)
     match query.purge, prefix:
+        case _ if query.purge_after is not None:
+            purge_after_ms = _purge_after_ms(query.purge_after, query.purge)
+            await call.service.feature_level.require(LIFE_LEVEL, "Deletions with purge_after")
+            await writes.delete_until_purge(context_id, purge_after_ms, prefix)
         case False, None:
             await writes.delete_context(context_id)
         case False, str():
@@ -168,6 +180,15 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
             await writes.purge_and_close(context_id, call.actor(), prefix)
     if query.purge and (advice := call.service.leftovers.advice):
         call.headers["X-Erasure-Advice"] = advice
+
+
+def _purge_after_ms(given: str, purges_now: bool) -> int:
+    if purges_now:
+        raise InvalidRequest("Give either purge or purge_after, not both.", field="purge_after")
+    if (duration_ms := retention_ms(stored_retention(given))) is None:
+        text = f"purge_after is {AGE_UNITS}, and at most 100 years."
+        raise InvalidRequest(text, field="purge_after")
+    return duration_ms
 
 
 async def closed_prefix(call: Call, keeps_forks: bool) -> str | None:
@@ -352,7 +373,7 @@ def call_settings(call: Call, body: CallBody) -> CallSettings | None:
     if body.settings is None and body.settings_hash is None:
         return None
     given = None if body.settings is None else _settings(call, body.settings)
-    return CallSettings(given, body.settings_hash or "")
+    return CallSettings(given, body.settings_hash or "", is_member=call.role == "member")
 
 
 def _settings(call: Call, body: SettingsBody) -> PutContext:

@@ -95,7 +95,9 @@ async def _begin_turn(
     clock = asyncio.get_running_loop().time
     is_small = (call.request.content_length or 0) <= WAITING_BYTES_MAX
     until_s = clock() + min(body.wait_s, timeout_s / 2) * is_small
-    append = replace(request.append, messages=(), if_version=None)
+    # The id may be reused during the wait.
+    append = replace(request.append, messages=(), if_version=None, incarnation=step.incarnation)
+    call.report_incarnation(step.incarnation)
     question = body.question or step.turn.question_seq
     again = replace(request, append=append, question=question, retry=False, decisions=(), page=None)
     while _must_wait(step.turn, body.follow) and (left_s := until_s - clock()) > 0:
@@ -106,6 +108,8 @@ async def _begin_turn(
     if body.follow and step.turn.is_silent:  # There may be nothing to follow.
         step = replace(step, turn=replace(step.turn, state="waiting", draft_seq=0))
     for_page = await _for_page(call, context_id, body, step) if call.may_read else {}
+    if request.owner is not None and step.incarnation is not None:
+        for_page["incarnation"] = str(step.incarnation)
     return await _respond(call, context_id, step, request.token, is_repaired, **for_page)
 
 
@@ -332,7 +336,7 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
             raise InvalidRequest("answer needs the role assistant, and an id.", field="answer")
     append = replace(
         _append(call, context_id, body, messages),
-        create=query.create,
+        create=query.create and not call.context_key.is_bound,
         recall=query.recall,
         if_version=body.if_version,
         parent=body.parent,
@@ -414,7 +418,8 @@ def _append(
     # The step that reads a window is billed even if it is stopped.
     is_billed = body.window is not None or any(each.usage for each in messages)
     payer = call.payer(context_id) if is_billed else None
-    return Append(messages, settings=call_settings(call, body), payer=payer)
+    settings, incarnation = call_settings(call, body), call.context_key.incarnation
+    return Append(messages, settings=settings, payer=payer, incarnation=incarnation)
 
 
 async def _respond(
@@ -452,7 +457,6 @@ async def _respond(
         hidden=[*turn.hidden] or UNSET,
         withdrawn=turn.withdrawal or UNSET,
         repaired=is_repaired or UNSET,
-        incarnation=UNSET if step.incarnation is None else str(step.incarnation),
         **for_page,
     )
     if step.window is None:

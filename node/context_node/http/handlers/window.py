@@ -131,6 +131,7 @@ async def _window_response(
     if query.at_version is None and query.for_seq is None and not query.explain:
         check_min_version(query.min_version, window.version)
     call.headers = {"ETag": window.etag, "Cache-Control": "no-cache"}
+    call.report_incarnation(window.incarnation)
     if window.pieces is None:
         return web.Response(status=304, headers=call.headers)
     if window.file_keys:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from context_node.base.durations import DURATION_CHARS_MAX
 from context_node.state.api.fields import Base, Budget, Count, ModelFamily, Seq
 from context_windows.formats import FORMATS
 from context_windows.preparation.fields import SEQ_MAX
@@ -135,7 +136,7 @@ class AppendQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     unless_answer: bool = False
     """Do not create a missing context, even with `create=true`, if the first appended message is
     from a model or a tool. This keeps a late answer from recreating a chat that has just been
-    erased."""
+    erased. Without `user`, it also makes `incarnation` apply only to such a message."""
     format: Format | None = None
     """The SDK format of the messages. By default it is detected from their shape."""
     model: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
@@ -172,11 +173,16 @@ class PutQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     if_revision: Annotated[int, Meta(ge=0, le=2**53 - 1)] | None = None
     """Change the context only if it has this `revision`. It is then neither created nor
     restored."""
+    if_missing: bool = False
+    """Only create the context, as an append with these settings would. An existing one stays as it
+    is, even if it is deleted."""
 
 
 class DeleteQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     purge: bool = False
     """Permanently erase the history and the window."""
+    purge_after: Annotated[str, Meta(max_length=DURATION_CHARS_MAX)] | None = None
+    """Purge the context after this time, such as `30d`, unless it is restored before."""
     keep_forks: bool = False
     """Leave the owner's public forks public. By default they become private."""
 

@@ -659,7 +659,9 @@ def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:
         fields["policy"] = policy_for_request(fields["policy"])
     if view["head_seq"] != view["last_seq"]:
         fields["head_seq"] = view["head_seq"]
-    fields |= {name: view[name] for name in ("withheld_seq", "cleared_seq") if name in view}
+    fields |= {
+        name: view[name] for name in ("withheld_seq", "cleared_seq", "purge_at") if name in view
+    }
     fields |= {"ancestry": view["ancestry"]} if "ancestry" in view else {}
     approvals = {name: view.get(name, []) for name in ("needs_approval", "may_need_approval")}
     fields |= approvals if any(approvals.values()) else {}

@@ -238,7 +238,8 @@ def _meta_problem(meta: ContextMeta) -> str:
     if meta.status not in (ACTIVE, TOMBSTONED):
         return "its status is unknown"
     times = meta.created_at_ms, meta.began_at_ms, meta.updated_at_ms, meta.last_message_at_ms
-    if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, meta.tombstoned_at_ms or 0)):
+    deletion = meta.tombstoned_at_ms or 0, meta.purge_at_ms or 0
+    if not all(0 <= at_ms <= TIME_MAX_MS for at_ms in (*times, *deletion)):
         return "a time is out of range"
     run = meta.window.run or Run(0, (0, 0), 0, 0, 0)
     if not _are_numbers(

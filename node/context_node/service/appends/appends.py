@@ -41,6 +41,7 @@ from context_node.service.sources import with_sources
 from context_node.service.windows.loader import WindowLoader
 from context_node.service.windows.past_windows import PastWindows
 from context_node.service.windows.window_reads import WindowReads
+from context_node.state.api.context_keys import ContextKey, was_purged
 from context_node.state.api.errors import (
     ApiError,
     InvalidRequest,
@@ -202,6 +203,7 @@ class Appends(Operations):
     ) -> Append:
         """Put a request's settings in force, and return what is left of it to append. Hold the
         context's lock if it has settings."""
+        await require_life(replica, context_id, request)
         call = request.settings
         if_version = await self.settings.apply(
             replica,
@@ -387,7 +389,10 @@ class Appends(Operations):
             command = await self._with_turn(replica, command, turn, draft)
         if rules is not command.rules:  # The upgrade may have been finalized meanwhile.
             command = replace(command, rules=rules)
+        await require_life(replica, context_id, request)  # Last, because counting takes time.
         appended = await self._propose(replica, command, retry)
+        if (context := replica.context(context_id)) is not None:
+            appended = replace(appended, incarnation=context.meta.incarnation)
         # Messages with their own timestamps come from an import, which may not have reached their
         # source context yet.
         has_sources = any(each.sources and not each.at_ms for each in command.messages)
@@ -653,6 +658,15 @@ def _may_name_parent(request: Append, context: Context | None) -> bool:
         and context is not None
         and answered < context.meta.tree.switched_version
     )
+
+
+async def require_life(replica: Replica, context_id: str, request: Append) -> None:
+    """Raise `ContextNotFound` if the request is for a context that was purged."""
+    key = ContextKey(context_id, request.incarnation)
+    if key.is_bound and replica.find(key) is None:
+        await replica.read_barrier()  # A new leader may not have applied its creation yet.
+        if replica.find(key) is None:
+            raise was_purged(context_id)
 
 
 def _key_use(request: Append, prepared_messages: Sequence[PreparedMessage]) -> KeyUse | None:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from context_node.admission.scheduler import in_thread_if, reserve_memory
 from context_node.cluster.replication.replica import Replica
+from context_node.service.contexts import call_retentions
 from context_node.service.lookups import require_context, window_bytes
 from context_node.service.policies import check_numbers, policy_spec
 from context_node.service.preparation import (
@@ -65,6 +66,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.policies import changed_configs, changed_metadata, first_config
 from context_node.state.shard.preamble_changes import changed_preamble
+from context_node.state.shard.retention import LIFE_LEVEL
 from context_node.state.window.limits import limits_of
 from context_windows.compaction.plan import Plan, is_due
 from context_windows.errors import BudgetTooSmallError
@@ -82,7 +84,7 @@ NO_CHANGE = PutContext()
 _NON_WINDOW_FIELDS: dict[str, Any] = {
     **dict.fromkeys(("metadata", "default_metadata", "retention", "key", "needs_approval")),
     "may_need_approval": (),
-    **dict.fromkeys(("ancestry", "gaps"), UNSET),
+    **dict.fromkeys(("ancestry", "gaps", "if_missing"), UNSET),
 }
 
 
@@ -155,6 +157,10 @@ class ContextSettings:
         async def attempt() -> bool:
             command = self.command(context_id, request)
             await replica.read_barrier()
+            if request.if_missing:
+                if replica.context(context_id) is not None:
+                    return False
+                command = _for_call(replica, command, is_member=False)
             if if_revision is not None:
                 _check_revision(require_context(replica, context_id), if_revision)
             if _is_redundant(replica, command, request):
@@ -162,7 +168,7 @@ class ContextSettings:
             try:
                 command = await self._prepared(replica, command, request)
             except BudgetTooSmallError, PolicyDeleted, Unprocessable:
-                if request.key is None:
+                if request.key is None or request.if_missing:
                     raise  # With a key it may be a retry, which gets its first result.
             if if_revision is not None:
                 # Other writes go on while a command is prepared, and while it is replicated.
@@ -236,7 +242,8 @@ class ContextSettings:
         if call.given is None:
             return False
         request = _for_model(context, call.given, read, self._chosen_budget)
-        return _changes_nothing(replica, self._override(context_id, request, ""), request)
+        command = _for_call(replica, self._override(context_id, request, ""), call.is_member)
+        return _changes_nothing(replica, command, request)
 
     async def apply(
         self,
@@ -282,6 +289,9 @@ class ContextSettings:
             version = 0 if context is None else context.meta.version
             command = replace(command, may_create=context is None)
             command = await self._prepared(replica, command, request)
+            if call is not None and command.is_override:
+                # Last, because a PUT may have set a retention while the lock was lent.
+                command = _for_call(replica, command, call.is_member)
             # `if_version` may only advance past this write, so no other write may come in between.
             if basis is not None and if_version == version:
                 command = replace(command, basis=basis)
@@ -389,6 +399,14 @@ class ContextSettings:
         return replace(command, recounts=recounts or await self.preparer.recount(*counting))
 
 
+def _for_call(replica: Replica, command: PutConfig, is_member: bool) -> PutConfig:
+    context = replica.context(command.context_id)
+    meta = None if context is None else context.meta
+    command = call_retentions.for_call(command, replica.machine, meta, is_member=is_member)
+    is_recorded = replica.known_level() >= LIFE_LEVEL
+    return command if is_recorded else call_retentions.without_records(command)
+
+
 async def _with_own_model(replica: Replica, context_id: str, request: PutContext) -> PutContext:
     """Fill in the context's own model if `request` drops its own budget and names no model. A model
     that an append or a read has set as an override is ignored. The model is needed to work out the
@@ -463,8 +481,9 @@ def _has_hash(
     request.
     """
     meta = context.meta
-    if not call.hash or call.hash != meta.settings_hash:
-        return bool(call.hash) and meta.settings_hash == _hash_with_model(call, read)
+    stored = call_retentions.stored_hash(meta, is_member=call.is_member)
+    if not call.hash or call.hash != stored:
+        return bool(call.hash) and stored == _hash_with_model(call, read)
     # Even with the same hash, the budget must be raised if the read names a larger model.
     return meta.config.has_own_budget or _model_budget(read, chosen) <= meta.config.token_budget
 

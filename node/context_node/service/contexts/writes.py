@@ -7,7 +7,7 @@ same values.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -227,11 +227,24 @@ class Writes(Operations):
         async with self._closing_forks(context_id):
             await self._delete(context_id, prefix)
 
-    async def _delete(self, context_id: str, closed_prefix: str | None) -> None:
+    @write(On.SHARD_LEADER)
+    async def delete_until_purge(
+        self, context_id: str, purge_after_ms: int, prefix: str | None
+    ) -> None:
+        """Soft-delete a context, and purge it after this time. `prefix` is as in
+        `delete_and_close`, or None to leave the forks. Call this from feature level 7 on."""
+        async with nullcontext() if prefix is None else self._closing_forks(context_id):
+            await self._delete(context_id, prefix, purge_after_ms)
+
+    async def _delete(
+        self, context_id: str, closed_prefix: str | None, purge_after_ms: int | None = None
+    ) -> None:
         replica = self.shards.replica_for(context_id)
         async with self.cleaning_quotes(context_id), self.write_locks.borrow(context_id):
             await self.stop_turn(context_id)
-            command = Tombstone(context_id, self.now_ms(), self.rules, closed_prefix)
+            command = Tombstone(
+                context_id, self.now_ms(), self.rules, closed_prefix, purge_after_ms
+            )
             accepted(await replica.propose(command))
 
     @write(On.SHARD_LEADER)

@@ -459,7 +459,7 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
     version = 1 + (old.version if old.history.overlapped_seq else point.version)
     branch = old.tree.branch(point.seq)
     meta = meta_upto(replace(old, version=version - 1), point.seq, point.seq)
-    meta.status, meta.tombstoned_at_ms = ACTIVE, None
+    meta.status, meta.tombstoned_at_ms, meta.purge_after_ms = ACTIVE, None, None
     meta.version, meta.revision = version, 1
     meta.tree = replace(meta.tree, omitted=tuple(without([(1, point.seq)], branch.ranges)))
     meta.keys, meta.rows = KeyRange(), SideRows(patched_bytes=old.rows.patched_bytes)

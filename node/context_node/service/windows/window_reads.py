@@ -231,8 +231,11 @@ class WindowReads(Operations):
             async with entry.lock:
                 if size and _needs_items(entry, require_context(replica, context_id), request):
                     await replica.load_window(context_id)
+                # If the id is reused during the read, the answer to this window is refused.
+                incarnation = require_context(replica, context_id).meta.incarnation
                 version = await self._render(replica, context_id, request, entry, step)
-                return self._response(entry.rendered, request, version)
+                window = self._response(entry.rendered, request, version)
+                return msgspec.structs.replace(window, incarnation=incarnation)
         except ContextNotFound:
             self.cache.forget(context_id)
             raise

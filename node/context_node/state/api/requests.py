@@ -64,6 +64,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     messages. None leaves the context's settings as they are."""
     payer: Payer | None = None
     """The tenant and API key to which the messages' token usage is attributed."""
+    incarnation: int | None = None
+    """Append only to this life of the context."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
@@ -172,6 +174,8 @@ class PutContext(msgspec.Struct, frozen=True):
     hash that 0.6 computes."""
     gaps: tuple[tuple[int, int], ...] | UnsetType = UNSET
     """The placeholders of an imported fork, as ascending ranges of tombstones."""
+    if_missing: Literal[True] | UnsetType = UNSET
+    """Only create the context, as a call with these settings would."""
 
 
 class CallSettings(msgspec.Struct, frozen=True):
@@ -187,6 +191,8 @@ class CallSettings(msgspec.Struct, frozen=True):
     hash: str = ""
     """The client's hash of the settings in its request, such as the model and budget. Later
     requests can send just the hash instead of repeating the settings. Empty if none was sent."""
+    is_member: bool = False
+    """Whether the call is made for a user who does not own the context."""
 
 
 class PatchMetadata(msgspec.Struct, frozen=True):

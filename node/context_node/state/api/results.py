@@ -29,6 +29,8 @@ class Appended(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
     recall: RecallResult | None = None
     """Which older messages were found and quoted in the window to help answer the new user message.
     None if that feature is off."""
+    incarnation: int | None = None
+    """That of the context. The leader adds it to the result, so it is never stored."""
 
 
 class Rewritten(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -117,6 +117,8 @@ class Takeover(msgspec.Struct, frozen=True):
     user: Any
     data: Any
     settings: JsonObject
+    incarnation: str | msgspec.UnsetType = msgspec.UNSET
+    """Pass it with each request for this turn, because the context's id may be reused."""
 
 
 class Begin(msgspec.Struct, frozen=True):

@@ -165,6 +165,8 @@ class ContextView(msgspec.Struct, frozen=True):
     tools: Tools | UnsetType = UNSET
     retention: Retention | UnsetType = UNSET
     expires_at: Timestamp | UnsetType = UNSET
+    purge_at: Timestamp | UnsetType = UNSET
+    """For a context that was deleted with `purge_after`: when that time ends."""
     cleared_seq: Count | UnsetType = UNSET
     """Clearing a context hides its earlier messages from the model. This is the seq up to which the
     context has been cleared."""
@@ -355,6 +357,8 @@ class WindowJson(msgspec.Struct, frozen=True, array_like=True):
     The window's JSON has a placeholder for each attached file. When the response is sent, a
     placeholder is replaced with its file only if it contains one of these secrets.
     """
+    incarnation: int | None = None
+    """That of the context. None from a node of 0.6."""
 
     @property
     def body(self) -> bytes | None:

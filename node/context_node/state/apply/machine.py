@@ -323,7 +323,11 @@ class Machine(ShardState):
         if known is not None:
             return known, None
         old, was_deleted = context.meta.metadata, context.meta.status == TOMBSTONED
+        written_at_ms = context.meta.updated_at_ms
         event = self._configure(context, command)
+        is_change = command.sets_window or command.retention is not None
+        if was_deleted and not is_change and context.meta.metadata == old:
+            _keep_idle(context, written_at_ms, command.rules)
         if was_deleted and context.meta.ancestry.closed_forks:
             add_task(self, index, context, None)
         if event is None and context.meta.metadata != old:
@@ -369,7 +373,7 @@ class Machine(ShardState):
         reconfigure(meta, config, preamble, is_recounted)
         meta.overridden, meta.settings_hash = overridden, settings_hash
         set_metadata(meta, metadata, command.rules)
-        meta.status, meta.tombstoned_at_ms = ACTIVE, None
+        meta.status, meta.tombstoned_at_ms, meta.purge_after_ms = ACTIVE, None, None
         meta.approvals = command.approvals or meta.approvals
         meta.tree = replace(meta.tree, omitted=command.gaps or meta.tree.omitted)
         self.follow(config.tokenizer, old.policy.ref, config.policy.ref)
@@ -449,12 +453,20 @@ class Machine(ShardState):
 
     def _tombstone(self, index: int, command: Tombstone) -> CommandOutcome:
         context, event = self.existing(command), None
-        if context.meta.status != TOMBSTONED:
-            context.meta.status = TOMBSTONED
-            context.meta.tombstoned_at_ms = self.clock_ms
-            context.meta.opened = []
+        meta, written_at_ms = context.meta, context.meta.updated_at_ms
+        if meta.status != TOMBSTONED:
+            meta.status, meta.tombstoned_at_ms, meta.opened = TOMBSTONED, self.clock_ms, []
+            meta.purge_after_ms = command.purge_after_ms
             self.touch(context)
             event = Event("tombstoned", context.id)
+        elif command.purge_after_ms is not None:
+            purge_at_ms = self.clock_ms + command.purge_after_ms
+            if (
+                meta.purge_at_ms is None or purge_at_ms < meta.purge_at_ms
+            ):  # A retry delays nothing.
+                meta.purge_after_ms = purge_at_ms - (meta.tombstoned_at_ms or 0)
+                self.touch(context)
+        _keep_idle(context, written_at_ms, command.rules)
         if command.closed_prefix is not None:
             add_task(self, index, context, command.closed_prefix)
         return Done(), event
@@ -494,6 +506,12 @@ class Machine(ShardState):
         present = self.policies.get(command.name)
         self.policies[command.name] = deleted_policy(present, command, self.clock_ms)
         self.changes.touch_policy(self.policies[command.name].record)
+
+
+def _keep_idle(context: Context, written_at_ms: int, rules: Rules) -> None:
+    """Neither a deletion nor its undoing is activity, so the retention does not begin again."""
+    if not previous_rules.apply_to(rules.compaction_revision, up_to=6):
+        context.meta.updated_at_ms = written_at_ms
 
 
 def _needs_open_shard(command: Command) -> bool:

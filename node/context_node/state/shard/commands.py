@@ -409,6 +409,9 @@ class PutConfig(ContextWrite, frozen=True, tag="put/1"):
     """For an imported context, from feature level 7 on. An existing context keeps its own."""
     gaps: tuple[Range, ...] | None = None
     """The `Tree.omitted` of an imported fork, from feature level 7 on."""
+    retention_floor: str | None = None
+    """Is stored together with `retention`. From feature level 7 on, as is `owners_policy`."""
+    owners_policy: str | None = None
 
 
 class PatchMetadataCommand(ContextWrite, frozen=True, tag="patch/1"):
@@ -448,6 +451,8 @@ class Tombstone(ContextWrite, frozen=True, tag="tombstone/1"):
     closed_prefix: str | None = None
     """From feature level 7 on: the owner's public forks whose ids begin with it become private.
     None keeps them all."""
+    purge_after_ms: int | None = None
+    """From feature level 7 on: the time until the context is purged, unless it is restored."""
 
 
 class Purge(ContextWrite, frozen=True, tag="purge/1"):
@@ -884,11 +889,11 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 _ADDED_FIELDS: Final[Mapping[type, int]] = {
-    PutConfig: 4,
+    PutConfig: 6,
     AppendMessages: 3,
     DeletePolicyCommand: 1,
     EraseMessage: 1,
-    Tombstone: 1,
+    Tombstone: 2,
     Purge: 1,
     PatchMessageMetadata: 1,
     SwitchBranch: 2,

@@ -133,6 +133,11 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     None for contexts created by release 0.2, which did not store them.
     """
+    retention_floor: str | None = None
+    """If a call has set `retention`: the one that a PUT had set, or empty. None if a PUT has set
+    it, or if nobody knows who has, as before feature level 7."""
+    owners_policy: str | None = None
+    """While a member's call is in force: see `ContextMeta.owners_policy`."""
 
     @property
     def follows_default(self) -> bool:
@@ -378,6 +383,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     had_passages: bool = False
     ancestry: Ancestry = NO_ANCESTRY
     """Its `uid` is stored only for an imported context; see `full_ancestry`."""
+    purge_after_ms: int | None = None
+    """For a deleted context: how long after `tombstoned_at_ms` it is purged at the latest."""
 
     def copy(self) -> ContextMeta:
         """Return a copy that shares no mutable state with the original."""
@@ -392,6 +399,22 @@ class ContextMeta(msgspec.Struct, array_like=True):
         """The ancestry with the context's uid. Unless an import has set one, that is the time of
         its creation, which every context of any release has, and which no restore changes."""
         return replace(self.ancestry, uid=self.ancestry.uid or str(self.created_at_ms))
+
+    @property
+    def purge_at_ms(self) -> int | None:
+        if self.tombstoned_at_ms is None or self.purge_after_ms is None:
+            return None
+        return self.tombstoned_at_ms + self.purge_after_ms
+
+    @property
+    def owners_policy(self) -> str:
+        """The policy that the last call of the owner or the staff has named, or empty. It may keep
+        the context for longer than the context's own."""
+        config = self.config
+        if self.overridden is None or config.owners_policy is not None:
+            return config.owners_policy or ""
+        is_own = config.follows_default or config.policy.ref == self.overridden.policy.ref
+        return "" if is_own else config.policy.ref or ""
 
     @property
     def began_at_ms(self) -> int:

@@ -230,6 +230,7 @@ def first_config(command: PutConfig, policies: dict[str, Policy]) -> Config:
         opening_tokens=defaults.opening_tokens,
         retention=command.retention or "",
         sources=sources,
+        retention_floor=command.retention_floor,
     )
     return with_policy(_checked(config, policies), policies)
 
@@ -390,7 +391,7 @@ def changed_configs(
         _named(command.policy, policies)
     if command.is_override:
         config = _changed_config(own, command, policies)
-        own = replace(own, retention=config.retention)
+        own = replace(own, retention=config.retention, retention_floor=config.retention_floor)
     elif command.sets_window:
         config = own = _changed_config(own, command, policies)
     else:
@@ -410,6 +411,7 @@ def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]
     sets_model = command.sets_model and (defaults.alias != "" or defaults.model != old.alias)
     follows_budget = sets_model and not old.has_own_budget
     follows_tokenizer = sets_model and not old.has_own_tokenizer
+    floor = old.retention_floor if command.retention is None else command.retention_floor
     config = Config(
         token_budget=_first(
             command.token_budget, defaults.token_budget if follows_budget else old.token_budget
@@ -427,6 +429,8 @@ def _changed_config(old: Config, command: PutConfig, policies: dict[str, Policy]
         opening_tokens=defaults.opening_tokens if sets_model else old.opening_tokens,
         retention=old.retention if command.retention is None else command.retention,
         sources=_changed_sources(old, command, sets_model=sets_model),
+        retention_floor=floor,
+        owners_policy=command.owners_policy if command.is_override else old.owners_policy,
     )
     if config.sources is None:
         return _checked(config, policies)

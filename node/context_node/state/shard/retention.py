@@ -17,6 +17,10 @@ from context_node.base.durations import STORED_RETENTION_PATTERN, parse_duration
 
 FOREVER: Final = "forever"
 
+LIFE_LEVEL: Final = 7
+"""From this feature level on, a context records who has set its retention, a deletion can have a
+time to purge, and responses tell a caller without a user which incarnation they are about."""
+
 RETENTION_MS_MAX: Final = 100 * 365 * 86_400_000
 """The longest finite time for which idle contexts can be kept: 100 years. A longer setting means
 forever."""

@@ -11,6 +11,7 @@ Code here must follow two rules:
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
@@ -18,7 +19,13 @@ from context_node.state.api.results import CommandResult
 from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
 from context_node.state.shard.changes import Changes, Found
 from context_node.state.shard.cluster_state import ClusterState
-from context_node.state.shard.commands import NEWEST_RULES, ContextCommand, KeyUse, Rules
+from context_node.state.shard.commands import (
+    NEWEST_RULES,
+    ContextCommand,
+    KeyUse,
+    PolicySpec,
+    Rules,
+)
 from context_node.state.shard.compactor_runs import UNSUMMARIZED_RANGES_MAX
 from context_node.state.shard.context import (
     ArchivePosition,
@@ -565,13 +572,23 @@ class ShardState:
         Pass `is_applying=True` while applying a Raft log entry. Contexts from release 0.2 then
         follow that release's expiry rules, so that old and new replicas agree during an upgrade.
         """
+        idle_ms, purge_at_ms = self._idle_expiry_ms(meta, is_applying), meta.purge_at_ms
+        if purge_at_ms is None:
+            return idle_ms
+        # Nobody could restore the context during an outage. The index of expiries counts the same.
+        held_ms = self.retention.held_until_ms(purge_at_ms - meta.updated_at_ms)
+        purge_at_ms = max(purge_at_ms, held_ms)
+        return purge_at_ms if idle_ms is None else min(idle_ms, purge_at_ms)
+
+    def _idle_expiry_ms(self, meta: ContextMeta, is_applying: bool) -> int | None:
         own, is_old = meta.overridden or meta.config, meta.config.sources is None
         if is_old and is_applying:
             return self._expiry_ms(meta, meta.config, heeds_deletion=False)
         expiry_ms = self._expiry_ms(meta, own)
         # The policy that one call names may keep a chat for longer, but never purges it sooner.
-        if expiry_ms and meta.overridden and (is_old or meta.config.policy.ref):
-            of_call_ms = self._expiry_ms(meta, meta.config)
+        of_call = meta.config if meta.config.owners_policy is None else _as_owners_call(meta)
+        if expiry_ms and meta.overridden and (is_old or of_call.policy.ref):
+            of_call_ms = self._expiry_ms(meta, of_call)
             return of_call_ms and max(expiry_ms, of_call_ms)
         return expiry_ms
 
@@ -626,6 +643,15 @@ class ShardState:
         context.meta.revision += 1
         context.meta.updated_at_ms = self.clock_ms
         self.changes.touch(context)
+
+
+def _as_owners_call(meta: ContextMeta) -> Config:
+    """Return the settings that count for the retention while a member's call is in force."""
+    own = meta.overridden or meta.config
+    if not meta.owners_policy:
+        return own
+    sources = own.sources and replace(own.sources, names_policy=True)
+    return replace(own, policy=PolicySpec(ref=meta.owners_policy), sources=sources)
 
 
 def compaction_event(context: Context) -> Event:

@@ -263,7 +263,8 @@ def context_row(
     )
     listed = meta.last_message_at_ms, msgspec.json.encode(sorted(terms)).decode()
     own_ms = retention_ms(meta.config.retention)
-    expires_at = None if own_ms is None else meta.updated_at_ms + own_ms
+    ends = None if own_ms is None else meta.updated_at_ms + own_ms, meta.purge_at_ms
+    expires_at = min((at_ms for at_ms in ends if at_ms is not None), default=None)
     return ContextRow(
         ordinal,
         context_id,

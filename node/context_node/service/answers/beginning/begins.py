@@ -14,6 +14,7 @@ from context_node.service.answers.content import senders
 from context_node.service.answers.entries import passages
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals.refusals import Refusals
+from context_node.service.answers.shared import members_calls
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Envelope, read_begin
 from context_node.service.answers.shared.stored_answers import StoredAnswers
@@ -21,6 +22,7 @@ from context_node.service.answers.withdrawals.kept_calls import KeptCalls
 from context_node.service.answers.writing import handouts
 from context_node.service.answers.writing.needs import Needs
 from context_node.service.answers.writing.replies import Replies, TurnStep
+from context_node.service.appends.appends import require_life
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.tool_rules import Guard
 from context_node.state.api.requests import ReadWindow
@@ -49,11 +51,14 @@ class Begins:
         append, owner = request.append, request.owner
         if owner is not None:
             append = await owners.checked_append(ref, request, owner)
+        await require_life(ref.replica, ref.id, append)
         if request.question is not None:  # A purged context's successor must keep its settings.
             find_seq(*await find_context(self.shards, ref.id), request.question)
         if (seq := _still_waiting(ref, request)) is not None:
-            return TurnStep(TurnResult("waiting", seq), ref.turn.view)
+            return TurnStep(TurnResult("waiting", seq), ref.turn.view, None, ref.meta.incarnation)
 
+        if owner is None:
+            append = await members_calls.marked(self.log.histories, ref, append, request.question)
         if append.if_version is None:
             await self.refusals.lift_old_limits(ref)
         append = await self.log.appends.with_settings(ref.replica, ref.id, append, read)
@@ -64,16 +69,18 @@ class Begins:
             # An append that is already under way can still come before the first write.
             ref = ContextRef(ref.replica, ref.id, append.if_version)
 
-        incarnation, user = None, None
+        incarnation, user = ref.meta.incarnation if ref.exists else None, None
         if owner is not None:
             # A plain append may have created it first.
             user = owners.require_sender(ref, request, owner)
-            incarnation = ref.meta.incarnation
             append = replace(append, create=False)
         asked = [senders.signed(each, user, request.name) for each in append.messages]
         append = replace(append, messages=asked, if_version=None)
 
         result = await self._begin(ref, replace(request, append=append), user)
+        # The question may have created it.
+        if ref.exists and (incarnation is None or ref.is_run_by(request.token)):
+            incarnation = ref.meta.incarnation
         if result.is_own and not ref.turn.calls:  # With open calls, a tool runs first.
             self.log.answers.note_asked(self.log.answers.of(ref.replica, ref.id), request.token)
         if result.is_own and request.wants_query:

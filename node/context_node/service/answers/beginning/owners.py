@@ -3,6 +3,7 @@
 import msgspec
 from msgspec.structs import replace
 
+from context_node.service.answers.shared import members_calls
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound
@@ -16,12 +17,11 @@ async def checked_append(ref: ContextRef, request: Begin, user: str) -> Append:
     """Return a question's append, with `user` as the owner if it creates the context. Raises
     `ContextNotFound` if the user may not ask there."""
     append = request.append
-    if _sender(ref, request, user) is not None:
-        return append
+    if (sender := _sender(ref, request, user)) is not None:
+        return members_calls.sent_by(append, sender)
     await ref.replica.read_barrier()  # This replica may not have heard of the user yet.
     if ref.exists or not (append.create and user) or _key(ref, request).is_bound:
-        require_sender(ref, request, user)
-        return append
+        return members_calls.sent_by(append, require_sender(ref, request, user))
     call = append.settings or CallSettings(PutContext())
     if call.given is None:  # It has only a hash, so the caller is about to be asked for more.
         return append

@@ -24,6 +24,7 @@ from context_node.service.windows.kept_prompts import kept_version, read_prompt
 from context_node.state.api.errors import ApiError, Stale
 from context_node.state.api.turns import Claim, Takeover
 from context_node.state.shard.context import ACTIVE
+from context_node.state.shard.retention import LIFE_LEVEL
 from context_node.state.shard.turns import Caller
 from context_windows.window.preambles import Preamble
 
@@ -288,4 +289,7 @@ def _describe(ref: ContextRef, offer: Offer) -> Takeover | None:
         user=given["user"],
         data=given["data"],
         settings=settings | given["settings"],
+        incarnation=str(ref.meta.incarnation)
+        if ref.replica.level() >= LIFE_LEVEL
+        else msgspec.UNSET,
     )

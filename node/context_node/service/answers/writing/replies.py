@@ -32,7 +32,7 @@ class TurnStep(msgspec.Struct, frozen=True):
     """The context's newest turn, which a caller who has to wait passes to `wait_for_turn`."""
     window: Stepped | None = None
     incarnation: int | None = None
-    """That of the context whose owner a begin has checked."""
+    """After a begin: that of the context."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from context_node.service.answers.entries import passages
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals import remedies
 from context_node.service.answers.refusals.refusals import Refusals
+from context_node.service.answers.shared import members_calls
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import (
     End,
@@ -36,6 +37,7 @@ from context_node.service.answers.writing import handouts, writes
 from context_node.service.answers.writing.needs import Needs
 from context_node.service.answers.writing.replies import Replies, TurnStep
 from context_node.service.answers.writing.writes import Meaning, Situation
+from context_node.service.appends.appends import require_life
 from context_node.service.lookups import find_context
 from context_node.state.api.errors import Stale
 from context_node.state.api.results import Appended
@@ -65,12 +67,16 @@ class Writers:
 
     async def write(self, ref: ContextRef, envelope: Envelope, writing: Writing) -> TurnStep:
         """See `Turns.write_turn`."""
+        question = None if ref.newest is None else ref.newest.last.seq
+        append = await members_calls.marked(self.log.histories, ref, envelope.append, question)
+        envelope = replace(envelope, append=append)
         attempt = partial(self._attempt, ref, envelope, writing)
         async with KeptCalls(self.log, ref).taking_late_results(envelope.token):
             return await self.log.write_locks.repeat(ref.id, attempt)
 
     async def _attempt(self, ref: ContextRef, envelope: Envelope, writing: Writing) -> TurnStep:
         token = envelope.token
+        await require_life(ref.replica, ref.id, envelope.append)
         if not ref.is_run_by(token):
             await find_context(self.shards, ref.id)
         appended = self.log.appends.repeated(ref.replica, ref.context, envelope.append.key, token)
