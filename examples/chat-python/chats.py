@@ -38,4 +38,4 @@ async def show_variant(chat_id: str, user: User, seq: Annotated[int, Body(ge=1)]
 
 @chats.delete("/{chat_id}")
 async def delete(chat_id: str, user: User):
-    await (await store.open_chat(chat_id, user)).delete(purge=True)
+    await (await store.open_chat(chat_id, user)).delete(purge_after="30d")

@@ -312,6 +312,7 @@ class Store:
     def _resume(self, offer: JsonObject, resume: Callable[[Takeover], object]) -> None:
         id, settings = offer["context_id"].removeprefix(self._shared.prefix), offer["settings"]
         chat, unchecked = Context(self, id, settings), Context(self, id, {})
+        chat._calls.incarnation = unchecked._calls.incarnation = offer.get("incarnation")
         may_ask = self._run(takeovers.open_for_asker(chat._calls, offer["user"]))
         takeover = Takeover(chat, offer["user"], offer["data"], settings, offer["question_seq"])
         responder = self._responder
@@ -1013,7 +1014,7 @@ class Context:
             NotFound: No message has this seq or id, or the chat is not that of `owner`.
             TypeError: `needs_approval` is given without `run_tool`, or `owner` is no id.
         """
-        calls = self._calls if owner is ... else self._calls.for_user(user_id(owner))
+        calls = self._calls.for_turn() if owner is ... else self._calls.for_user(user_id(owner))
         turn = TurnCalls(calls, answer_s, self._store._live, is_patient=True, steers=steer)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = WindowRead(format, None, None, None)
@@ -1072,7 +1073,7 @@ class Context:
             Conflict: The id was used for another message, or the question is erased or hidden.
             NotFound: No message has this seq or id.
         """
-        calls = TurnCalls(self._calls, answer_s, self._store._live)
+        calls = TurnCalls(self._calls.for_turn(), answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
         turn = Turn(self._store, calls)
@@ -1460,7 +1461,8 @@ class Context:
         settings = {name: each for name, each in self._calls.settings.items() if name != "metadata"}
         fork = Context(self._store, info.id, settings)
         if (checked := self._calls.checked) and "user" not in (metadata or {}):
-            fork._calls.checked = Checked(checked.user, info.incarnation, "owner")
+            fork._calls.checked = Checked(checked.user, "owner")
+            fork._calls.incarnation = info.incarnation
         return fork
 
     def add_member(self, *users: UserId) -> ContextInfo:
@@ -1599,16 +1601,19 @@ class Context:
         """
         return self._store._run(self._calls.erase_message(message))
 
-    def delete(self, *, purge: bool = False, keep_forks: bool = False) -> None:
+    def delete(
+        self, *, purge: bool = False, purge_after: str | None = None, keep_forks: bool = False
+    ) -> None:
         """Delete the context, if it exists (`DELETE /contexts/{id}`). By default this is a soft
         delete: the context can still be read, and `restore` brings it back.
 
         Args:
             purge: Erase the context permanently instead.
+            purge_after: Erase it after this time, such as `30d`, unless it is restored before.
             keep_forks: Leave the owner's public forks public. By default they become private,
                 until the context is restored.
         """
-        self._store._run(self._calls.delete(purge, keep_forks))
+        self._store._run(self._calls.delete(purge, purge_after, keep_forks))
 
     def restore(self) -> ContextInfo:
         """Bring back a context that was soft-deleted with `delete` (`PUT /contexts/{id}`).

@@ -40,7 +40,7 @@ const PAGE = 500;
 
 export interface AppendOptions {
   /** The window that the model was given. Claude's thinking is valid only for that window. */
-  window?: { version: number };
+  window?: { version: number; incarnation?: string };
   /** The format of the messages. By default it is detected from their shape. */
   format?: Format;
   /** The version that the window must have. Throws `Conflict` if it has another one. */
@@ -175,9 +175,14 @@ export class Context {
   /** @internal */
   readonly path: string;
   private settings: Record<string, unknown>;
-  private hash: string | undefined;
-  /** Whether this object has returned a window or appended, so that a missing chat was erased. */
-  private hasExisted = false;
+  /**
+   * @internal Shared with the copies that turns use. `hasExisted` says that this object has returned
+   * a window or appended, so that a missing chat was erased. An answer or a summary goes only to the
+   * incarnation `askedIn`, that of the last window, and a title to the one `described`.
+   */
+  seen: { hasExisted?: boolean; askedIn?: string; described?: string; hash?: string } = {};
+  /** @internal The context that all requests are for. After its purge, anybody may take its id. */
+  incarnation: string | undefined;
   private withinMs: number | undefined;
 
   /** @internal */
@@ -247,13 +252,20 @@ export class Context {
 
   /** @internal Begin a turn or write to one. `wanted` asks for the window in the response. */
   async postTurn(path: string, request: RequestOptions, wanted?: WindowRead): Promise<Step> {
-    if (!wanted) return read(await this.postWithSettings(path, request, false));
+    if (!wanted) return read(this.bind(await this.postWithSettings(path, request, false)));
     const { fields, key, held } = this.prepareRead(wanted.format, wanted);
     const body = { ...request.body, window: { ...fields, base: held?.base } };
-    const response = await this.postWithSettings(path, { ...request, body }, true);
+    const response = this.bind(await this.postWithSettings(path, { ...request, body }, true));
     const { window: patch, ...step } = read<TurnResponse>(response);
     const whole = patch && this.shared.windows.complete(key, held, patch);
     return { ...step, window: whole && this.warned(toWindow(wanted.format, whole)) };
+  }
+
+  /** Keep a turn's copy of a handle in the context where the turn has begun. */
+  private bind(response: Received): Received {
+    this.incarnation ??= incarnationOf(response);
+    this.seen.askedIn &&= incarnationOf(response) ?? this.seen.askedIn;
+    return response;
   }
 
   /** Append messages. `asked` requests a window with these options in the response. */
@@ -268,11 +280,15 @@ export class Context {
     const [first] = tokenCount === undefined ? found : [{ ...found[0], token_count: tokenCount }];
     // An answer must not bring back a context that was purged while the model wrote it.
     const mayCreate = create ?? !window;
-    const isInDoubt = mayCreate && !create && (this.hasExisted || "usage" in found.at(-1)!);
+    const { seen } = this;
+    const isInDoubt = mayCreate && !create && (seen.hasExisted || "usage" in found.at(-1)!);
+    // Nor may it land in a new context with the same id.
+    const incarnation = create ? undefined : window ? window.incarnation : seen.askedIn;
     const request = {
       query: {
         create: mayCreate || undefined,
-        unless_answer: isInDoubt || undefined,
+        unless_answer: isInDoubt || (!window && !!incarnation) || undefined,
+        incarnation,
         format,
         recall,
       },
@@ -288,7 +304,9 @@ export class Context {
       key,
     };
     const response = await this.postWithSettings("/messages", request, asked !== undefined);
-    this.hasExisted = true;
+    seen.hasExisted = true;
+    // A question in a new context with the same id moves the handle there.
+    if (asked || seen.askedIn) seen.askedIn = incarnationOf(response) ?? seen.askedIn;
     return read(response);
   }
 
@@ -316,6 +334,9 @@ export class Context {
     const response = await ((options.atVersion ?? options.forSeq) === undefined
       ? this.postWithSettings("/context", { query }, true)
       : this.send("GET", "/context", { query }));
+    if ((options.atVersion ?? options.forSeq) === undefined) {
+      this.seen.askedIn = incarnationOf(response);
+    }
     const patch = read(response);
     return this.warned(toWindow(format, this.shared.windows.complete(key, held, patch)));
   }
@@ -325,6 +346,7 @@ export class Context {
     const context = new Context(this.shared, this.id, call);
     const { model = call.model } = this.settings;
     context.checked = this.checked;
+    context.incarnation = this.incarnation;
     context.settings = { ...this.settings, ...context.settings, ...(model ? { model } : {}) };
     return context;
   }
@@ -345,17 +367,17 @@ export class Context {
   checked: Checked | undefined;
 
   /** @internal Return a copy that makes all its calls for this user. */
-  checkedFor(checked: Checked): Context {
+  checkedFor(checked: Checked, incarnation = this.incarnation): Context {
     const context = this.forCall({});
     context.checked = checked;
+    context.incarnation = incarnation;
     return context;
   }
 
   /** @internal The query of all requests. */
   get view(): Record<string, string> {
-    if (!this.checked) return {};
-    const { user, incarnation } = this.checked;
-    return { user: `${user}`, ...(incarnation && { incarnation }) };
+    const { checked, incarnation } = this;
+    return { ...(checked && { user: `${checked.user}` }), ...(incarnation && { incarnation }) };
   }
 
   /** @internal Check the user before a request that takes none. Throws `NotFound`. */
@@ -397,7 +419,8 @@ export class Context {
   }
 
   private warned<F extends Format>(window: Window<F>): Window<F> {
-    this.hasExisted = true;
+    this.seen.hasExisted = true;
+    window.incarnation = this.incarnation ?? this.seen.askedIn;
     window.warnings?.forEach(warnOnce);
     if (window.over_budget) {
       const { used_tokens, token_budget, over_budget_reason } = window;
@@ -435,8 +458,12 @@ export class Context {
    * @param window - The window that the model answered.
    * @throws `NotFound` if the context does not exist.
    */
-  async reportUsage(usage: object, window?: { used_tokens: number }): Promise<void> {
-    await this.write("POST", "/usage", { usage, used_tokens: window?.used_tokens });
+  async reportUsage(
+    usage: object,
+    window?: { used_tokens: number; incarnation?: string },
+  ): Promise<void> {
+    const body = { usage, used_tokens: window?.used_tokens };
+    await this.write("POST", "/usage", body, undefined, window?.incarnation ?? this.seen.askedIn);
   }
 
   /**
@@ -464,7 +491,8 @@ export class Context {
       "recall",
       "answerMs",
     ]);
-    return Turn.begin(this, question, options);
+    // The turn binds its own copy, which still sees this object's later settings.
+    return Turn.begin(Object.create(this), question, options);
   }
 
   /**
@@ -618,7 +646,9 @@ export class Context {
    * @throws `NotFound` if the context does not exist.
    */
   async info(): Promise<ContextResponse> {
-    return this.shared.withoutPrefix(read(await this.send("GET", "")));
+    const response = await this.send("GET", "");
+    this.seen.described = incarnationOf(response);
+    return this.shared.withoutPrefix(read(response));
   }
 
   /**
@@ -639,20 +669,29 @@ export class Context {
     const { needsApproval, ...given } = settings;
     const { metadata, ...others } = toApiFields(given);
     if (needsApproval !== undefined) others.needs_approval = needsApproval;
-    // A PUT would restore a deleted context, and a patch never does.
-    const patched = await this.write("PATCH", "/metadata", { metadata: metadata ?? {} }).catch(
-      (error) => {
-        if (metadata || !isMissing(error)) throw error;
-      },
-    );
-    if (patched && metadata && !hasAny(others)) return this.shared.withoutPrefix(read(patched));
-    const first = patched ? {} : { default_metadata: this.settings.metadata };
-    const updated = await this.write("PUT", "", { ...first, ...others });
     // Otherwise the next call would override the new values with its old ones.
     const stale = [...Object.keys(others), ...(others.model ? ["model_family"] : [])];
-    const kept = Object.entries(this.settings).filter(([name]) => !stale.includes(name));
-    [this.settings, this.hash] = [Object.fromEntries(kept), undefined];
-    return this.shared.withoutPrefix(read(updated));
+    const kept = Object.fromEntries(
+      Object.entries(this.settings).filter(([name]) => !stale.includes(name)),
+    );
+    // A PUT would restore a deleted context, and a patch never does.
+    const incarnation = settings.metadata?.suggested_title ? this.seen.described : undefined;
+    const patch = { metadata: metadata ?? {} };
+    let response = await this.write("PATCH", "/metadata", patch, undefined, incarnation).catch(
+      (error) => {
+        if (metadata || !isMissing(error)) throw error;
+        return this.create({ ...kept, ...others });
+      },
+    );
+    if (hasAny(others)) response = await this.write("PUT", "", others);
+    [this.settings, this.seen.hash] = [kept, undefined];
+    return this.shared.withoutPrefix(read(response));
+  }
+
+  /** @internal Create a missing context as a call with these settings would. */
+  create({ metadata, ...others }: Record<string, unknown>): Promise<Received> {
+    const body = { ...others, default_metadata: metadata };
+    return this.send("PUT", "", { body, query: { if_missing: true }, key: newKey() });
   }
 
   /**
@@ -678,9 +717,8 @@ export class Context {
    * @throws `NotFound` if the context does not exist.
    */
   async compact(replacement: object, options: CompactOptions = {}): Promise<RewriteResponse> {
-    return read(
-      await this.write("POST", "/compact", buildRewrite(replacement, options), options.key),
-    );
+    const body = buildRewrite(replacement, options);
+    return read(await this.write("POST", "/compact", body, options.key, this.seen.askedIn));
   }
 
   /**
@@ -707,7 +745,8 @@ export class Context {
     const { metadata, ...settings } = this.settings;
     fork.settings = settings;
     if (this.checked && options.metadata?.user === undefined) {
-      fork.checked = { ...this.checked, incarnation: info.incarnation };
+      fork.checked = this.checked;
+      fork.incarnation = info.incarnation;
     }
     return fork;
   }
@@ -863,14 +902,18 @@ export class Context {
    * Delete the context, if there is one (`DELETE /contexts/{id}`). It stays readable, and `restore`
    * undoes this.
    *
-   * @param options - `purge` erases it for good. The owner's public forks become private until the
-   *   context is restored, unless `keepForks` is set.
+   * @param options - `purge` erases it for good. `purgeAfter` does so after a time such as `30d`,
+   *   unless it is restored before. The owner's public forks become private until the context is
+   *   restored, unless `keepForks` is set.
    */
-  async delete(options: { purge?: boolean; keepForks?: boolean } = {}): Promise<void> {
-    checkOptions(options, ["purge", "keepForks"]);
+  async delete(
+    options: { purge?: boolean; purgeAfter?: string; keepForks?: boolean } = {},
+  ): Promise<void> {
+    checkOptions(options, ["purge", "purgeAfter", "keepForks"]);
     try {
       const query = {
         purge: options.purge ? "true" : undefined,
+        purge_after: options.purgeAfter,
         keep_forks: options.keepForks ? "true" : undefined,
       };
       const response = await this.send("DELETE", "", { query });
@@ -880,7 +923,7 @@ export class Context {
       // One that does not exist is deleted already.
       if (!isMissing(error) || this.checked?.role === "visitor") throw error;
     }
-    this.hasExisted = false;
+    this.seen.hasExisted = this.seen.askedIn = undefined;
     this.shared.windows.forget(this.id);
   }
 
@@ -908,8 +951,8 @@ export class Context {
     return this.shared.exchange.send(this.request(method, path, options));
   }
 
-  private write(method: string, path: string, body: object, key?: string): Promise<Received> {
-    return this.send(method, path, { body, key: key ?? newKey() });
+  private write(method: string, path: string, body: object, key?: string, incarnation?: string) {
+    return this.send(method, path, { body, key: key ?? newKey(), query: { incarnation } });
   }
 
   private request(
@@ -936,7 +979,7 @@ export class Context {
     const post = (more: object) =>
       this.send("POST", path, { ...options, body: { ...options.body, ...more } });
     if (!isNeeded && !hasAny(this.settings)) return post({});
-    const settings_hash = (this.hash ??= hashIfLarge(this.settings)) || undefined;
+    const settings_hash = (this.seen.hash ??= hashIfLarge(this.settings)) || undefined;
     try {
       if (settings_hash) return await post({ settings_hash });
     } catch (error) {
@@ -995,6 +1038,10 @@ function buildRewrite(replacement: object, options: CompactOptions): object {
 function messagePath(message: number | string): string {
   const name = typeof message === "string" ? `by-id/${encodeURIComponent(message)}` : message;
   return `/messages/${name}`;
+}
+
+function incarnationOf(response: Received): string | undefined {
+  return response.headers.get("x-context-incarnation") ?? undefined;
 }
 
 function hasAny(settings: object): boolean {

@@ -117,6 +117,7 @@ export class Takeovers {
     const { user, data, settings, question_seq: questionSeq } = offer;
     const id = offer.context_id.slice(prefix.length);
     const unchecked = new Context(this.shared, id, {}).withFields(settings);
+    unchecked.incarnation = offer.incarnation;
     const chat = await openedFor(unchecked, user);
     const takeover = { chat: chat ?? unchecked, user, data, settings, questionSeq };
     const isLeaving = worker.leaving.aborted;
@@ -124,7 +125,11 @@ export class Takeovers {
     if (chat && !isLeaving) await this.resume(takeover);
     const answered = worker.takeovers.get(takeover);
     const query = { for_others: isLeaving || worker.isClosed || undefined };
-    await (answered ?? unchecked.send("DELETE", `/takeovers/${questionSeq}`, { query }));
+    const decline = () =>
+      unchecked.send("DELETE", `/takeovers/${questionSeq}`, { query }).catch((error) => {
+        if (!(error instanceof NotFound)) throw error; // The chat was purged.
+      });
+    await (answered ?? decline());
   }
 }
 
@@ -133,7 +138,7 @@ async function openedFor(chat: Context, user: unknown): Promise<Context | undefi
   if (typeof user !== "string" && typeof user !== "number") return chat;
   try {
     const { incarnation, role } = await chat.checkedFor({ user }).info();
-    return role === "visitor" ? undefined : chat.checkedFor({ user, incarnation, role });
+    return role === "visitor" ? undefined : chat.checkedFor({ user, role }, incarnation);
   } catch (error) {
     if (!(error instanceof NotFound)) throw error;
     return undefined;

@@ -9,8 +9,6 @@ export type UserId = string | number | bigint;
 export interface Checked {
   /** Empty for somebody who is not signed in. */
   user: string | number;
-  /** The context that was opened. After its purge, another user may take its id. */
-  incarnation?: string;
   role?: ContextResponse["role"];
 }
 

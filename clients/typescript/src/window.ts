@@ -57,6 +57,8 @@ export type Window<F extends Format = Format> = Omit<FormattedWindow, "messages"
   request: Requests[F];
   /** The messages, whatever the SDK calls them. */
   messages: Formatted<F>[];
+  /** That of its context. An answer to this window is stored in no other with the same id. */
+  incarnation?: string;
 };
 
 /** Build a `Window`, with the arguments for the SDK's call, from the server's response. */

@@ -142,8 +142,7 @@ test("the recipe's deleted chat expires after 30 days, unless it is restored", a
   const { status, expires_at } = await plain.info();
   const days = Math.round((new Date(expires_at) - Date.now()) / 86_400_000);
   assert.deepEqual([status, days], ["tombstoned", 30]);
-  await plain.restore();
-  assert(!(await plain.update({ retention: null })).expires_at);
+  assert(!(await plain.restore()).expires_at);
 });
 
 test("the recipe for a team's chat", async () => {

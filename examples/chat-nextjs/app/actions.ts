@@ -47,7 +47,7 @@ export async function renameChat(id: string, title: string) {
 }
 
 export async function deleteChat(id: string) {
-  await (await openChat(id, "write"))?.delete({ purge: true });
+  await (await openChat(id, "write"))?.delete({ purgeAfter: "30d" });
 }
 
 export async function eraseMyData() {

@@ -139,7 +139,7 @@ function Item({ id, title }: ListedChat) {
       <ConfirmButton
         label="Delete chat"
         icon={Trash2}
-        warning={`“${title}” is erased with its files. This cannot be undone.`}
+        warning={`“${title}” is deleted now, and erased with its files after 30 days.`}
         onConfirm={remove}
       />
     </li>

@@ -331,7 +331,7 @@ test("the sidebar has the chats by last message, to rename and delete", async ()
   await confirm(page, item("Renamed"), "Delete chat");
   await page.waitForURL((url) => !url.href.endsWith(chat.id));
   await eventually(() => titles(page), ["Second"]);
-  await assert.rejects(chat.info(), { name: "NotFound" });
+  assert((await chat.info()).purge_at);
 
   const more = Array.from({ length: 35 }, (_, number) => `Chat ${number}`);
   for (const [number, content] of more.entries()) {
@@ -525,7 +525,7 @@ test("an answer goes on after a reload, until a button stops it or its chat is d
   await page.waitForURL(({ href }) => href.includes("/chat/") && href !== deleted);
   await ask(page, "Is it gone?");
   await eventually(() => titles(page), ["Is it gone?", "Count"]);
-  await assert.rejects(chat.info(), { name: "NotFound" });
+  assert((await chat.info()).purge_at);
 });
 
 test("a long chat scrolls back while new messages come, and the model sees its end", async () => {

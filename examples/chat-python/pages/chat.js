@@ -122,7 +122,7 @@ find("#rename").onclick = () =>
 find("#delete").onclick = () =>
   attempt(async () => {
     const { id } = chat;
-    if (!confirm(`Delete “${find("h1").textContent}” for good?`)) return;
+    if (!confirm(`Delete “${find("h1").textContent}”? It is erased after 30 days.`)) return;
     await request("DELETE", `/chats/${id}`);
     await forgetChat(user, liveUrl(id));
     announceChange();

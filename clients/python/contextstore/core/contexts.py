@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import lru_cache, partial
 from hashlib import blake2b
 from types import EllipsisType
@@ -50,6 +51,8 @@ MessageName = int | str
 
 current_answer: ContextVar[str] = ContextVar("current_answer", default="")
 """While `respond` runs an app's `ask`: the path of that chat."""
+
+INCARNATION = "x-context-incarnation"
 
 INLINE_BYTES_MAX = 2048
 """The size above which the client sends a hash of a context's settings, unless the node asks for
@@ -150,6 +153,25 @@ def context_path(context_id: Any, prefix: str) -> str:
     return "/v1/contexts/" + quote(prefix + context_id, safe="").replace(".", "%2E")
 
 
+@dataclass(slots=True)
+class _Handle:
+    """What a handle shares with the copies that its turns use."""
+
+    settings: Mapping[str, Any]
+    hash: str | None = None
+    has_existed: bool = False
+    """Whether the app has read a window or appended through this object, which proves that the chat
+    existed.
+
+    If the chat is missing later, it must have been erased, and appending the model's answer must
+    not recreate it.
+    """
+    asked_in: str | None = None
+    """The incarnation of its last window. An answer or a summary goes to no other."""
+    described: str | None = None
+    """The incarnation of its last `info`. A generated title goes to no other."""
+
+
 class ContextCalls:
     """Implements the Python client's methods for one context, without doing any I/O. Its generators
     yield HTTP requests for the caller to send.
@@ -173,32 +195,38 @@ class ContextCalls:
         self._windows = windows
         self.checked: Checked | None = None
         """The user for whom the node checks every request. None for the app itself."""
-        self._has_existed = False
-        """Whether the app has read a window or appended through this object, which proves that the
-        chat existed.
-
-        If the chat is missing later, it must have been erased, and appending the model's answer
-        must not recreate it.
-        """
+        self.incarnation: str | None = None
+        """The context that all requests are for. After its purge, anybody may take its id. None for
+        a plain handle, which goes on with the next context of that id."""
+        self._handle = _Handle(settings)
         self._use(settings)
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        return self._handle.settings
 
     @property
     def view(self) -> dict[str, str]:
         """The query parameters of all requests."""
-        return {} if self.checked is None else self.checked.query
+        user = None if self.checked is None else str(self.checked.user)
+        return _given({"user": user, "incarnation": self.incarnation})
+
+    def for_turn(self) -> ContextCalls:
+        """Return a copy that binds itself to the context in which its turn begins."""
+        return copy.copy(self)
 
     def for_user(self, user: str | int) -> ContextCalls:
         """Return these calls for a user whom the next request is to check."""
         if self.checked is not None and str(self.checked.user) != str(user):
             raise no_such_chat()
-        calls = copy.copy(self)
+        calls = self.for_turn()
         calls.checked = self.checked or Checked(user)
         return calls
 
     def _use(self, settings: Mapping[str, Any]) -> None:
-        self.settings, data = settings, encode(settings)
+        self._handle.settings, data = settings, encode(settings)
         is_large = settings.get("tools") or len(data) > INLINE_BYTES_MAX
-        self._hash = blake2b(data, digest_size=16).hexdigest() if is_large else None
+        self._handle.hash = blake2b(data, digest_size=16).hexdigest() if is_large else None
 
     def _for_model(self, read: WindowRead) -> WindowRead:
         return read._replace(model=read.model or self.settings.get("model"))
@@ -232,7 +260,7 @@ class ContextCalls:
             )
             error.appended = appended
             raise error from cause
-        return Window(window.body, appended)
+        return Window(window.body, appended, window.incarnation)
 
     def _append(
         self,
@@ -260,18 +288,30 @@ class ContextCalls:
         # An answer must not bring back a context that was purged while the model wrote it.
         may_create = window is None if create is None else create
         # The messages may be a model's answer. The node can tell, so leave the decision to it.
-        is_in_doubt = may_create and not create and (self._has_existed or "usage" in found[-1])
+        handle = self._handle
+        is_in_doubt = may_create and not create and (handle.has_existed or "usage" in found[-1])
+        # Nor may it land in a new context with the same id.
+        incarnation = window.incarnation if window is not None else handle.asked_in
+        is_unbound = window is None and not create and incarnation is not None
         query = {
+            "incarnation": None if create else incarnation,
             "create": "true" if may_create else None,
-            "unless_answer": "true" if is_in_doubt else None,
+            "unless_answer": "true" if is_in_doubt or is_unbound else None,
             "format": format,
             "recall": None if recall is None else str(recall).lower(),
         }
         body |= _given({**options, "parent": parent, "replaces": replaces})
         send = partial(self.send, "POST", "/messages", query=query, key=key or new_key())
         response = yield from self._with_settings(send, body, is_needed=read is not None)
-        self._has_existed = True
+        handle.has_existed = True
+        self._note_incarnation(response, has_window=read is not None)
         return response.json()
+
+    def _note_incarnation(self, response: Response, *, has_window: bool) -> None:
+        """Remember the context of a window, to which the answer has to go. A question in a new
+        context with the same id moves the handle there."""
+        if has_window or self._handle.asked_in:
+            self._handle.asked_in = response.headers.get(INCARNATION) or self._handle.asked_in
 
     def post_turn(
         self,
@@ -290,7 +330,12 @@ class ContextCalls:
             held = self._windows.get(read.key(self.path))
             body = {**body, "window": _given({**read._asdict(), "base": held and held.base})}
         send = partial(self.send, "POST", path, query=query, key=key, timeout_s=timeout_s)
-        result = (yield from self._with_settings(send, _given(body), is_needed=bool(read))).json()
+        response = yield from self._with_settings(send, _given(body), is_needed=bool(read))
+        result = response.json()
+        self.incarnation = (
+            self.incarnation or result.get("incarnation") or response.headers.get(INCARNATION)
+        )
+        self._note_incarnation(response, has_window=False)  # The turn is bound by itself.
         if read is None or "token" not in result:
             return result, None
         if "window" not in result:  # It was too large or too slow for that response.
@@ -306,7 +351,7 @@ class ContextCalls:
         Empty settings are sent only if `is_needed`. They tell the server to use the settings saved
         with the context.
         """
-        settings, name = dict(self.settings), _given({"settings_hash": self._hash})
+        settings, name = dict(self.settings), _given({"settings_hash": self._handle.hash})
         # Sending empty settings selects the context's stored ones, which a read of the window needs
         # if another client has used different settings.
         if not (settings or is_needed):
@@ -345,6 +390,7 @@ class ContextCalls:
         if is_present:
             send = partial(self.send, "POST", "/context", query=query)
             response = yield from self._with_settings(send, {}, is_needed=True)
+            self._note_incarnation(response, has_window=True)
         else:
             response = yield from self.send("GET", "/context", query=query)
         return self._window(read, held, response.json())
@@ -357,7 +403,8 @@ class ContextCalls:
         appended: Appended | None = None,
     ) -> Window:
         body = self._windows.complete(read.key(self.path), held, with_bytes(patch, read.format))
-        window, self._has_existed = Window(body, appended), True
+        self._handle.has_existed = True
+        window = Window(body, appended, self.incarnation or self._handle.asked_in)
         for warning in body.get("warnings", ()):
             warn_once(warning)
         if window.over_budget:
@@ -373,7 +420,9 @@ class ContextCalls:
 
     def report_usage(self, usage: Any, window: Window | None) -> Steps[None]:
         used = {} if window is None else {"used_tokens": window.used_tokens}
-        yield from self.send("POST", "/usage", body={"usage": usage, **used}, key=new_key())
+        query = {"incarnation": self._handle.asked_in if window is None else window.incarnation}
+        body = {"usage": usage, **used}
+        yield from self.send("POST", "/usage", body=body, query=query, key=new_key())
 
     def page(
         self,
@@ -412,23 +461,30 @@ class ContextCalls:
 
     def info(self) -> Steps[ContextInfo]:
         response = yield from self.send("GET")
+        self._handle.described = response.headers.get(INCARNATION)
         return parse_info(response.json(), self._prefix)
 
     def update(self, settings: Mapping[str, Any]) -> Steps[ContextInfo]:
         others = {name: value for name, value in settings.items() if name != "metadata"}
-        first = {}
+        # Otherwise the next call would override the new values with its old ones.
+        stale = {*others, *(["model_family"] if "model" in others else [])}
+        kept = {name: each for name, each in self.settings.items() if name not in stale}
         try:  # A PUT would restore a deleted context, and a patch never does.
             response = yield from self._merge(settings.get("metadata", {}))
         except NotFound as error:
             if "metadata" in settings:  # It must not bring back a chat that was erased.
                 raise NotFound(NO_CONTEXT_TO_UPDATE, code=error.code, status=error.status) from None
-            first = _given({"default_metadata": self.settings.get("metadata")})
-        if others or "metadata" not in settings:
-            response = yield from self.send("PUT", body=first | others, key=new_key())
-        # Otherwise the next call would override the new values with its old ones.
-        stale = {*others, *(["model_family"] if "model" in others else [])}
-        self._use({name: each for name, each in self.settings.items() if name not in stale})
+            response = yield from self._create(kept | others)
+        if others:
+            response = yield from self.send("PUT", body=others, key=new_key())
+        self._use(kept)
         return parse_info(response.json(), self._prefix)
+
+    def _create(self, settings: Mapping[str, Any]) -> Steps[Response]:
+        """Create a missing context as a call with these settings would."""
+        body = {name: value for name, value in settings.items() if name != "metadata"}
+        body |= _given({"default_metadata": settings.get("metadata")})
+        return self.send("PUT", body=body, query={"if_missing": "true"}, key=new_key())
 
     def open_for(self, user: str | int, access: str) -> Steps[None]:
         """See `Store.open_chat`."""
@@ -438,17 +494,17 @@ class ContextCalls:
         info = yield from self._found(self.info())
         # To a user, the chat of another looks missing too.
         if info is None and access == "follow" and not (yield from self._found(unchecked.info())):
-            self.checked = Checked(user, "none")
+            self.incarnation = "none"
             return
         if info is None and user != "" and access == "create":
-            first = {"default_metadata": {**self.settings.get("metadata", {}), "user": user}}
-            response = yield from self._found(self.send("PUT", body=first, key=new_key()))
+            metadata = {**self.settings.get("metadata", {}), "user": user}
+            response = yield from self._found(self._create({**self.settings, "metadata": metadata}))
             info = None if response is None else parse_info(response.json(), self._prefix)
         if info is None or info.status != "active":
             raise no_such_chat()
         if info.role == "visitor" and access in ("write", "create"):
             raise no_such_chat()
-        self.checked = Checked(user, info.incarnation, info.role)
+        self.checked, self.incarnation = Checked(user, info.role), info.incarnation
 
     @staticmethod
     def _found[T](steps: Steps[T]) -> Steps[T | None]:
@@ -486,7 +542,9 @@ class ContextCalls:
             "replace_system": replace_system or None,
         }
         body = {"replacement": extract_messages(given) if given else [], **_given(options)}
-        response = yield from self.send("POST", "/compact", body=body, key=key or new_key())
+        query = {"incarnation": self._handle.asked_in}
+        key = key or new_key()
+        response = yield from self.send("POST", "/compact", body=body, query=query, key=key)
         result = response.json()
         if result.get("discarded"):
             logger.warning(SUMMARY_DISCARDED)
@@ -567,10 +625,14 @@ class ContextCalls:
         threads = tuple(id.removeprefix(self._prefix) for id in body.get("threads", ()))
         return Erased(body["seq"], body["version"], forks, is_complete, derived, advice, threads)
 
-    def delete(self, purge: bool, keep_forks: bool) -> Steps[None]:
+    def delete(self, purge: bool, purge_after: str | None, keep_forks: bool) -> Steps[None]:
         """Delete the context, if it exists. With `purge`, its messages are erased for good.
         Otherwise it stays readable, but rejects writes."""
-        query = {"purge": "true" if purge else None, "keep_forks": "true" if keep_forks else None}
+        query = {
+            "purge": "true" if purge else None,
+            "purge_after": purge_after,
+            "keep_forks": "true" if keep_forks else None,
+        }
         try:
             response = yield from self.send("DELETE", query=query)
             if advice := response.headers.get("x-erasure-advice"):
@@ -578,7 +640,7 @@ class ContextCalls:
         except NotFound:
             if self.checked is not None and self.checked.role == "visitor":
                 raise
-        self._has_existed = False
+        self._handle.has_existed, self._handle.asked_in = False, None
         self._windows.forget(self.path)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
@@ -594,7 +656,9 @@ class ContextCalls:
 
     def _merge(self, metadata: Mapping[str, Any]) -> Steps[Response]:
         body = {"metadata": metadata}
-        return self.send("PATCH", "/metadata", body=body, key=new_key())
+        is_title = metadata.get("suggested_title") is not None
+        query = {"incarnation": self._handle.described if is_title else None}
+        return self.send("PATCH", "/metadata", body=body, query=query, key=new_key())
 
     def send(
         self,

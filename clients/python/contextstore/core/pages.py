@@ -221,7 +221,7 @@ def serve(
 
 def _reader_headers(context: ContextCalls) -> dict[str, str]:
     """Tell a page what `open_chat` has found: whom the app serves, and whether the chat exists."""
-    if not (view := context.view):
+    if "user" not in (view := context.view):
         return {}
     exists = view.get("incarnation") != "none"
     return {"Chat-User": quote(view["user"], safe=""), "Chat-Exists": json.dumps(exists)}

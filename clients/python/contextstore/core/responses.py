@@ -118,6 +118,8 @@ class ContextInfo:
     setting from its policy or the cluster."""
     expires_at: datetime | None = None
     """The time at which the context will be purged, unless it is written to before then."""
+    purge_at: datetime | None = dataclasses.field(default=None, kw_only=True)
+    """After `delete(purge_after=…)`: when that time ends."""
     cleared_seq: int = 0
     """The seq up to which `Context.clear` has hidden the messages from the model, or 0."""
     needs_approval: list[str] = dataclasses.field(default_factory=list)
@@ -311,7 +313,11 @@ class Window[Request = Any]:
     The other attributes describe the window, such as its size. See `docs/using/windows.md`.
     """
 
-    def __init__(self, body: dict[str, Any], appended: Appended | None = None) -> None:
+    def __init__(
+        self, body: dict[str, Any], appended: Appended | None = None, incarnation: str | None = None
+    ) -> None:
+        self.incarnation = incarnation
+        """That of its context. An answer to this window is stored in no other with the same id."""
         self.body = body
         """The window's complete JSON from the HTTP API, including fields that have no attribute
         here."""

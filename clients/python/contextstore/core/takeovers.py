@@ -4,6 +4,7 @@ The node has all the rules: which turns are offered, how often, and how fast (do
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -92,4 +93,5 @@ def open_for_asker(context: ContextCalls, user: object) -> Steps[bool]:
 def decline(context: ContextCalls, takeover: Takeover, for_others: bool) -> Steps[None]:
     """Leave an answer to its user, or else to the next worker."""
     query = {"for_others": "true" if for_others else None}
-    yield from context.send("DELETE", f"/takeovers/{takeover.question_seq}", query=query)
+    with suppress(NotFound):  # The chat was purged.
+        yield from context.send("DELETE", f"/takeovers/{takeover.question_seq}", query=query)

@@ -180,8 +180,6 @@ class TurnCalls:
         self.guarded = response.get("needs_approval", [])
         self.query = response.get("query")
         self._is_writer_silent = "silent" in response
-        if (checked := self._context.checked) and "incarnation" in response:
-            self._context.checked = checked._replace(incarnation=response["incarnation"])
         self.position = self.position or response.get("position", {"seq": self.question_seq})
         if "draft" in response:  # It has steps that must not be lost, such as an approved call.
             self.draft = Draft(held=[_to_send_again(response["draft"])], live=None)

@@ -14,14 +14,7 @@ class Checked(NamedTuple):
 
     user: str | int
     """Empty for somebody who is not signed in."""
-    incarnation: str | None = None
-    """The context that was opened. After its purge, another user may take its id."""
     role: Role | None = None
-
-    @property
-    def query(self) -> dict[str, str]:
-        known = {} if self.incarnation is None else {"incarnation": self.incarnation}
-        return {"user": str(self.user), **known}
 
 
 def user_id(user: object) -> str | int:

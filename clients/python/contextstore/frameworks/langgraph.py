@@ -381,7 +381,7 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 return False
             self._create_thread(config)
             metadata = self._own_metadata(config, namespace) | APART
-            self._store.context(context.id, metadata=metadata).update()
+            self._new_context(context.id, metadata)
             known.copied = {}
             if namespace is MESSAGES:
                 known.messages.forget_records()
@@ -401,7 +401,12 @@ class ContextStoreSaver(BaseCheckpointSaver):
                 thread.info()
             except NotFound:
                 given = metadata_for(self._metadata, config)
-                self._store.context(thread.id, metadata=given).update(retention=self._retention)
+                self._store.context(thread.id, metadata=given, retention=self._retention).update()
+
+    def _new_context(self, id: str, metadata: Mapping[str, Any]) -> None:
+        """Create a context as its first append would, so that its policy is its own."""
+        settings: dict[str, Any] = {"policy": self._policy, "retention": self._retention}
+        self._store.context(id, metadata=metadata, **settings).update()
 
     def _copy_metadata(self, thread_id: str) -> None:
         """Copy a chat's metadata, such as its user's id, to the contexts that hold its LangGraph

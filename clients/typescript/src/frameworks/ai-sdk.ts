@@ -206,7 +206,7 @@ export async function respond<TOOLS extends ToolSet = {}>(
   if ("owner" in options) {
     const user = userId(options.owner);
     if (`${chat.checked?.user ?? user}` !== `${user}`) return noSuchChat();
-    chat = chat.checkedFor(chat.checked ?? { user });
+    chat = Object.assign(chat.checkedFor(chat.checked ?? { user }), { seen: chat.seen });
   }
   // No browser can send an object that the client itself has made.
   const isTakeover = worker.takeovers.has(request);
@@ -261,7 +261,8 @@ async function start<TOOLS extends ToolSet>(
       };
   const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
   // After a purge, another user may take the id. The page must not get that user's answer.
-  context.checked &&= { incarnation: first.incarnation, ...context.checked };
+  context.incarnation ??= first.incarnation;
+  chat.seen.askedIn &&= context.incarnation;
 
   const answer = async (step: TurnStep): Promise<Answering> => {
     const position = takeover ? undefined : first.position;
@@ -281,7 +282,7 @@ async function start<TOOLS extends ToolSet>(
       step.state === "waiting" ? { stream: streamOf(HANDED_OVER) } : answer(step),
     async (error): Promise<Answering> => {
       if (!(error instanceof Conflict)) throw error;
-      return { stream: await followed(chat, undefined) }; // The chat was cleared or deleted.
+      return { stream: await followed(context, undefined) }; // The chat was cleared or deleted.
     },
   );
   const page = openStream(own.masks.onError);

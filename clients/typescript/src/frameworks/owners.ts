@@ -3,7 +3,7 @@
 import type { ContextResponse } from "../api.js";
 import type { Context } from "../context.js";
 import { Deleted, NotFound } from "../errors.js";
-import { newKey, read } from "../exchange.js";
+import { read } from "../exchange.js";
 import type { Settings } from "../settings.js";
 import type { Store } from "../store.js";
 import { type UserId, userId } from "../users.js";
@@ -37,19 +37,19 @@ export async function openChat(
   let info = await loadInfo(chat);
   // To a user, the chat of another looks missing too.
   if (!info && access === "follow" && !(await loadInfo(unchecked))) {
-    return chat.checkedFor({ ...asking, incarnation: "none" });
+    return chat.checkedFor(asking, "none");
   }
   if (!info && access === "create") info = await create(chat, asking.user);
   if (info?.status !== "active") return undefined;
   if (info.role === "visitor" && (access === "write" || access === "create")) return undefined;
-  return chat.checkedFor({ ...asking, incarnation: info.incarnation, role: info.role });
+  return chat.checkedFor({ ...asking, role: info.role }, info.incarnation);
 }
 
 /** Returns undefined if the node refuses, as when the id is another user's. */
 async function create(chat: Context, user: string | number): Promise<ContextResponse | undefined> {
-  const body = { default_metadata: { ...chat.fields.metadata, user } };
+  const metadata = { ...chat.fields.metadata, user };
   try {
-    return read(await chat.send("PUT", "", { body, key: newKey() }));
+    return read(await chat.create({ ...chat.fields, metadata }));
   } catch (error) {
     if (!(error instanceof NotFound || error instanceof Deleted)) throw error;
     return undefined;
