@@ -17,6 +17,7 @@ The actors:
 - `worker`: the app's code for one turn, with its model's `provider`.
 - `staff`: the app's other code.
 - `lives`: forks, deletion and erasure.
+- `lifetimes`: retentions, and late work for a purged chat. It has its own reference.
 
 The references:
 

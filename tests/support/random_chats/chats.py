@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from support.random_chats.call_reference import CallReference
 from support.random_chats.intruders import Intruders
 from support.random_chats.known_faults import name_of
+from support.random_chats.lifetimes import Lifetimes, check_lifetime
 from support.random_chats.lives import Lives
 from support.random_chats.people import People
 from support.random_chats.provider import Provider
@@ -37,6 +38,7 @@ WITHOUT_FAULTS = {
     *("unhide", "unclear", "pin", "unpin", "squeeze", "summarize", "remove_member", "intrude"),
     *("share", "give_away", "visit", "delete", "expire", "erase_member", "erase_owner"),
     *("erase_prefix", "rename", "rate", "poison", "long", "outage", "needs", "erase_by_id"),
+    *("keep", "call_with_retention", "answer_purged"),
 }
 """What only a site without faults likes. If a request that got no response arrived much later, the
 references could not tell its effect from a fault."""
@@ -91,6 +93,7 @@ class RandomChat:
         """How often each action was taken, and each state was told."""
         self.people, self.staff, self.lives = People(self), Staff(self), Lives(self)
         self.intruders, self.provider = Intruders(self), Provider(self)
+        self.lifetimes = Lifetimes(self)
         self._name = name
         self._numbers = itertools.count(1)
         self._only_asks = seed % 5 == 3
@@ -197,6 +200,7 @@ class RandomChat:
         if not self._only_asks:
             together |= self._liked(self.staff.weights())
             alone |= self._liked(self.people.alone() | self.staff.alone() | self.lives.alone())
+            alone |= self._liked(self.lifetimes.alone())
         weights = together | alone | steps
         weights |= {self.people.invite: 30} if self.people.lacks_member else {}
         actions = [self._one_of(weights) for _ in range(random.choice((1, 1, 1, 1, 2, 3)))]
@@ -293,6 +297,7 @@ class RandomChat:
         sent.note_changes(old, new)
         if not (turns.has_strays or sent.is_unsure):
             references.requests.check(old, new, sent)
+            check_lifetime(old, new, sent)
         windows.has_kept |= any(each.is_kept and each.tool_parts for each in new.messages)
         for writer, seq, window in sent.windows:
             windows.check_any(window, old, new, f"the window of {writer.token}")

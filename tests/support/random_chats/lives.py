@@ -14,6 +14,7 @@ from support.random_chats.copy_reference import (
     check_visibility,
     reached_from,
 )
+from support.random_chats.lifetimes import PURGE_AFTER_DAYS, check_deletion
 from support.random_chats.rules import require
 from support.random_chats.snapshots import Json, Snapshot, of_kind, words_of
 from support.random_chats.worker import Action
@@ -136,7 +137,10 @@ class Lives:
     async def delete(self) -> None:
         chat = self._chat
         chat.reference.round.interrupts = True
-        await chat.request("delete", chat.people.owner, "DELETE", "")
+        has_time = self._random.random() < 0.5
+        path = f"?purge_after={PURGE_AFTER_DAYS}d" if has_time else ""
+        await chat.request("delete", chat.people.owner, "DELETE", path)
+        check_deletion(await chat.site.peek(chat.id), has_time)
         await self._check_links(after_deletion(chat.id, self._origins, chat.id))
 
     async def restore(self) -> None:
@@ -153,6 +157,7 @@ class Lives:
         if chat.reference.has_strays:
             return await self.end()
         chat.reference.round.purges = True
+        chat.lifetimes.note_purge()
         await chat.call("DELETE", "?purge=true", None, "context_not_found")
         await self._check_gone([chat.id])
         await self._check_links(after_purge(chat.id, self._origins))
@@ -234,9 +239,12 @@ class Lives:
                 check_untouched(before, after, "a chat that was not purged")
 
     async def _create(self) -> None:
-        """Let the node choose the new chat's id."""
+        """Let the node choose the new chat's id. Opening it with other settings changes nothing."""
         chat = self._chat
         metadata = {"user": chat.user_id("ann")} if chat.people.owner else {}
-        chat.id = (await chat.call("POST", "/v1/contexts", {"metadata": metadata}))["id"]
+        view = await chat.call("POST", "/v1/contexts", {"metadata": metadata})
+        chat.id = view["id"]
+        opened = await chat.call("PUT", "?if_missing=true", {"retention": "1s"})
+        require(opened == view, "LIFE", f"opening a chat has made it {opened}")
         chat.family = {chat.id: chat.new_references()}
         self._origins = {chat.id: Origin(None, chat.people.owner)}

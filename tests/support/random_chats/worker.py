@@ -192,6 +192,8 @@ class Worker:
 
     def _settings(self) -> Json:
         fields = {"settings": self._options["settings"]}
+        if self._person == "bob":  # The route of his plan, which must not shorten the chat's life.
+            fields["settings"] = fields["settings"] | {"retention": "24h"}
         if self._chat.happens("hashes", 0.2):
             fields["settings_hash"] = str(zlib.crc32(json.dumps(fields).encode()))
         return fields
