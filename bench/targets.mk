@@ -14,6 +14,9 @@ bench-answers: setup-optimized clients/typescript/node_modules/.installed ## Com
 bench-growth: setup-optimized ## Compare a letter of a long answer with one of a short, and a regeneration with a plain turn; time a stop during a refill (9 min; ARGS="--ref COMMIT")
 	$(BIN)/python bench/answers/growth.py $(ARGS)
 
+bench-members: setup-optimized ## Time a user's list beside 2,000 large chats, and the erasure of a member with ten times the messages (2 min; ARGS="--ref COMMIT")
+	$(BIN)/python bench/node/members.py $(ARGS)
+
 bench-tabs: setup-optimized ## Compare what opening a long chat and holding idle tabs cost with 0.4, and kill a node that has 20,000 tabs (8 min; ARGS="open photos" for some parts; ARGS="--ref COMMIT")
 	$(BIN)/python bench/tabs/tabs.py $(ARGS)
 

@@ -331,3 +331,26 @@ def test_a_page_approves_two_calls_at_once(store: Store, chat: Context) -> None:
     own.respond(request, model, run_tool=lambda call: paid.append(call.id)).result()
 
     assert paid == ["a", "b"]
+
+
+@pytest.mark.slow
+def test_a_member_finds_a_joined_chat_leaves_it_and_is_erased_within_an_organisation(
+    store: Store, chat: Context
+) -> None:
+    user = uuid.uuid4()
+    ann = store.open_chat(chat.id, "ann", "create", metadata={"org": chat.id})
+    ann.add_member(user, *[uuid.uuid4() for _ in range(999)])
+    joined = store.open_chat(chat.id, user)
+    say(joined, asked("swordfish"))
+    assert [hit.context_id for hit in store.search("swordfish", user=user)] == [chat.id]
+    with pytest.raises(ValueError, match="None or empty"):
+        store.search("swordfish", user=None)
+
+    joined.remove_member(user)
+    assert not store.search("swordfish", user=user) and not [*store.list(user=user)]
+
+    assert store.erase(metadata={"user": user, "org": "another"}).shared == []
+    ann.delete()
+    assert store.erase(metadata={"user": user, "org": chat.id}).shared == [chat.id]
+    ann.restore()
+    assert "swordfish" not in str(shown(ann)) and str(user) not in str(ann.info())

@@ -18,6 +18,7 @@ from context_node.state.shard.cluster_state import (
     SetReplication,
 )
 from context_node.state.shard.commands import (
+    AddMembers,
     AppendMessages,
     Archived,
     BeginRun,
@@ -31,6 +32,7 @@ from context_node.state.shard.commands import (
     DeletePolicyCommand,
     EndForkTasks,
     EndWithdrawals,
+    EraseMember,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -47,6 +49,7 @@ from context_node.state.shard.commands import (
     PutPolicyCommand,
     RebuildWindow,
     Recount,
+    RemoveMembers,
     ReportUsage,
     ResetClock,
     ResetTimes,
@@ -263,6 +266,15 @@ GOLDEN: list[tuple[Command, str]] = [
         CloseFork("c", 1, RULES, "u", Closure("d", "v", 2), True),
         "97ac636c6f73652d666f726b2f31a163019401020304a17583a26964a164a3756964a176a87265766973696f6e"
         "02c3",
+    ),
+    (AddMembers("c", 1, RULES, ("u",)), "95ad6d656d626572732d6164642f31a16301940102030491a175"),
+    (
+        RemoveMembers("c", 1, RULES, ("u",)),
+        "95b06d656d626572732d72656d6f76652f31a16301940102030491a175",
+    ),
+    (
+        EraseMember("c", 1, RULES, "u", Actor()),
+        "96ae6d656d6265722d65726173652f31a163019401020304a17595a0a0a0a0a772657175657374",
     ),
     (EndForkTasks(1, (2,)), "93b0666f726b2d7461736b732d656e642f31019102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),

@@ -48,7 +48,7 @@ def page(store: StateStore, request: ListContexts, after: Position | None) -> li
     streams = [
         stream
         for search in wanted.searches()
-        for stream in store.listings.streams(wanted, search.terms, after, PAGE)
+        for stream in store.listings.streams(wanted, search, after, PAGE)
     ]
     return list(islice(merge(*streams), PAGE))
 

@@ -80,7 +80,7 @@ from contextstore.core.searches import SearchResults
 from contextstore.core.takeovers import Takeover
 from contextstore.core.transports import AsyncHttpClient, async_transport
 from contextstore.core.turns import IfBusy, TurnCalls
-from contextstore.core.users import Checked, UserId, user_id
+from contextstore.core.users import Checked, UserId, required_user_id, user_id
 from contextstore.core.windows import CACHE_BYTES, WindowCache
 from contextstore.events import DeletedEvent, Event, EventReader, Message, parse_message
 from contextstore.formats import (
@@ -412,18 +412,20 @@ class AsyncStore:
         *,
         prefix: str = "",
         metadata: Mapping[str, Any] | None = None,
+        user: UserId | EllipsisType = ...,
         limit: int = 20,
         per_context: int = 3,
         internal: bool = False,
     ) -> SearchResults:
         """Search the messages of many contexts, and return the best matches first (`GET /search`).
 
-            results = await store.search("refund", metadata={"user": "42"}, per_context=1)
+            results = await store.search("refund", user="42", per_context=1)
 
         Args:
             text: The words to search for. A message matches if it has any of them.
             prefix: Only contexts whose ids begin with it.
             metadata: Only contexts whose metadata has these values.
+            user: Only the chats that this user owns or has joined.
             limit: Maximum number of results, 1 to 100.
             per_context: Maximum number of results from one context.
             internal: Also find what no page shows: system messages, and the notes of your staff.
@@ -431,6 +433,7 @@ class AsyncStore:
         common = self._shared
         query = {"prefix": common.prefix + prefix, "limit": limit, "per_context": per_context}
         query |= {"internal": "true"} if internal else {}
+        query |= {} if user is ... else {"user": required_user_id(user)}
         return await self._run(
             searches.in_contexts(common.exchange, common.prefix, text, query, metadata)
         )
@@ -1491,7 +1494,8 @@ class AsyncContext:
         return await self._store._run(self._calls.change_members("add", users))
 
     async def remove_member(self, *users: UserId) -> ContextInfo:
-        """Undo `add_member`. Their messages stay, and their open pages end."""
+        """Undo `add_member`. Their messages stay, but their open pages and their turns end. A
+        member leaves a chat by removing themselves."""
         return await self._store._run(self._calls.change_members("remove", users))
 
     async def preview_policy(

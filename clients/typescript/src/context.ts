@@ -761,7 +761,10 @@ export class Context {
     return this.changeMembers("add", users);
   }
 
-  /** Undo `addMember`. Their messages stay, and their open pages end. */
+  /**
+   * Undo `addMember`. Their messages stay, but their open pages and their turns end. A member leaves
+   * a chat by removing themselves.
+   */
   removeMember(...users: UserId[]): Promise<ContextResponse> {
     return this.changeMembers("remove", users);
   }

@@ -1,6 +1,7 @@
 /** The options and results of searches. */
 
 import type { SearchResponse, SearchResult } from "./api.js";
+import type { UserId } from "./users.js";
 
 /** Maximum query length. URLs are limited, and a node reads only both ends of a longer query. */
 const TEXT_CHARS_MAX = 4_000;
@@ -10,6 +11,8 @@ export interface SearchOptions {
   prefix?: string;
   /** Only contexts whose metadata has these values. */
   metadata?: Record<string, string | number | boolean | null>;
+  /** Only the chats that this user owns or has joined. Undefined is a `TypeError`. */
+  user?: UserId;
   /** Maximum number of results, up to 100; by default 20. */
   limit?: number;
   /** Maximum number of results from one context; by default 3. */

@@ -227,7 +227,6 @@ export class Store {
     const { status, limit, cursor } = options;
     const query = {
       ...selection(shared, options),
-      user: "user" in options ? requiredUserId(options.user) : undefined,
       order: options.newestFirst ? "-last_message_at" : "id",
       status,
       turn: options.turn && [options.turn].flat().join(),
@@ -242,12 +241,12 @@ export class Store {
   /**
    * The messages of many contexts that match a text, the best first (`GET /search`).
    *
-   *     await store.search("refund", { metadata: { user: "42" }, perContext: 1 });
+   *     await store.search("refund", { user: "42", perContext: 1 });
    *
    * @param text - Any text. A message needs only one of its words.
    */
   async search(text: string, options: SearchOptions = {}): Promise<SearchResults> {
-    checkOptions(options, ["prefix", "metadata", "limit", "perContext", "internal"]);
+    checkOptions(options, ["prefix", "metadata", "user", "limit", "perContext", "internal"]);
     const { shared } = this;
     const query = buildQuery({
       q: searchQuery(text),
@@ -355,8 +354,10 @@ export function createClient(options?: StoreOptions): Store {
 }
 
 /** The parameters that select contexts by prefix and metadata. */
-function selection(shared: Shared, { prefix = "", metadata }: SearchOptions) {
+function selection(shared: Shared, options: SearchOptions) {
+  const { prefix = "", metadata } = options;
   const query: Record<string, string | undefined> = { prefix: shared.prefix + prefix || undefined };
+  if ("user" in options) query.user = `${requiredUserId(options.user)}`;
   for (const [name, value] of Object.entries(metadata ?? {})) {
     query[`metadata.${name}`] = `${value}`;
   }

@@ -285,3 +285,24 @@ test("the live route tells a page whom it serves, and whether the chat exists", 
   await openChat(store, id, "Zoë", "create");
   assert.deepEqual(await check(), ["Zo%C3%AB", "true"]);
 });
+
+test("a member finds a joined chat, leaves it, and is erased within an organisation", async () => {
+  const [owner, user, org] = [randomUUID(), randomUUID(), randomUUID()];
+  const chat = await openChat(store, randomUUID(), owner, "create", { metadata: { org } });
+  await chat.addMember(user, ...Array.from({ length: 999 }, () => randomUUID()));
+  const joined = await openChat(store, chat.id, user, "create");
+  await say(joined, "Swordfish.", ["Noted."]);
+  const found = async () => (await store.search("swordfish", { user })).map((at) => at.context_id);
+  assert.deepEqual(await found(), [chat.id]);
+  await assert.rejects(store.search("swordfish", { user: undefined }), TypeError);
+
+  await assert.rejects(joined.removeMember(owner), NOT_YOURS);
+  await joined.removeMember(user);
+  assert.deepEqual([await found(), await idsOf(user)], [[], []]);
+
+  assert.deepEqual((await store.erase({ metadata: { user, org: "another" } })).shared, []);
+  await chat.delete();
+  assert.deepEqual((await store.erase({ metadata: { user, org } })).shared, [chat.id]);
+  await chat.restore();
+  assert.doesNotMatch(JSON.stringify([await shown(chat), await chat.info()]), /Swordfish/);
+});

@@ -78,7 +78,7 @@ export async function myChats() {
   const metadata = { user };
   return {
     page: (cursor?: string) => store.listPage({ user, newestFirst: true, limit: 30, cursor }),
-    search: (text: string, limit: number) => store.search(text, { metadata, perContext: 1, limit }),
+    search: (text: string, limit: number) => store.search(text, { user, perContext: 1, limit }),
     profile: () => store.profile(metadata),
     remember: (text: string, replaces: number[]) => store.remember(metadata, text, { replaces }),
     forget: (id: number) => store.forget(metadata, id),

@@ -37,10 +37,15 @@ class Receipt:
     ids: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
     kept_profiles: list[str] = field(default_factory=list)
+    shared: list[str] = field(default_factory=list)
+    """The chats of others that lose the user's exchanges."""
     advice: str = ""
 
     def __str__(self) -> str:
-        return f"{self.contexts:,} contexts with {self.messages:,} messages"
+        own = f"{self.contexts:,} contexts with {self.messages:,} messages"
+        if not self.shared:
+            return own
+        return f"{own}, and the user's messages in {len(self.shared):,} chats of others"
 
 
 @click.command("erase")
@@ -65,9 +70,10 @@ def erase_command(
     """Permanently erase all contexts of a user, including deleted ones that could still be
     restored.
 
-    Select them with --prefix, --where or both; a context must match every filter. The command lists
-    the matches and asks for confirmation. After a failure, run it again. The key needs the scopes
-    read and write.
+    Select them with --prefix, --where or both; a context must match every filter. With --where
+    user=ID, the user's questions and their answers also leave the chats of others that match the
+    remaining filters. The command lists the matches and asks for confirmation. After a failure, run
+    it again. The key needs the scopes read and write.
 
     Examples:
 
@@ -89,7 +95,7 @@ def erase_command(
     # A dry run also finds the contexts to show before asking for confirmation.
     if dry_run or not yes:
         interruptible("Stopped. Nothing was erased.")(send)(receipt, None)
-    if not dry_run and (yes or receipt.contexts):
+    if not dry_run and (yes or receipt.contexts or receipt.shared):
         if not yes:
             _show_ids(receipt, err=True)
             click.confirm(f"Erase {receipt} for good?", abort=True, err=True)
@@ -149,6 +155,7 @@ async def _run(
         receipt.ids += part["ids"]
         receipt.request_ids.append(part["request_id"])
         receipt.kept_profiles = sorted({*receipt.kept_profiles, *part["kept_profiles"]})
+        receipt.shared += part.get("shared", ())
         receipt.advice = part.get("advice", "")
         receipt.complete, cursor = part["complete"], part["next_cursor"]
         progress.reached(receipt.contexts, f"{receipt.contexts:,} contexts")
@@ -156,9 +163,10 @@ async def _run(
 
 
 def _show_ids(receipt: Receipt, *, err: bool) -> None:
-    for context_id in receipt.ids[:IDS_SHOWN_MAX]:
-        click.echo(context_id, err=err)
-    if more := len(receipt.ids[IDS_SHOWN_MAX:]):
+    lines = [*receipt.ids, *[f"{chat_id} (as a member)" for chat_id in receipt.shared]]
+    for line in lines[:IDS_SHOWN_MAX]:
+        click.echo(line, err=err)
+    if more := len(lines[IDS_SHOWN_MAX:]):
         click.echo(f"and {more:,} more; --dry-run --json lists all", err=err)
 
 

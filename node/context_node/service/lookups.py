@@ -226,7 +226,7 @@ def context_view(
     trigger, target = resolve_ratios(
         config.trigger_ratio, config.target_ratio, strategy_for(config.policy, state.policies)
     )
-    metadata = msgspec.json.decode(meta.metadata)
+    metadata = msgspec.json.decode(meta.shown_metadata)
     return ContextView(
         id=context_id,
         status=STATUSES[meta.status],

@@ -21,19 +21,20 @@ from context_node.state.shard.origins import COPY, Origins
 
 
 async def find_copies(
-    histories: HistoryReader, replica: Replica, context: Context, seq: int
+    histories: HistoryReader, replica: Replica, context: Context, *seqs: int
 ) -> list[int]:
-    """Return the seqs of a message, its origins and all their copies, in order. In a fork, some of
+    """Return the seqs of messages, their origins and all their copies, in order. In a fork, some of
     these may be gaps, which are left out. It works without the archive."""
     meta = context.meta
     origins = _origins(meta)
-    found, asked = origins.family([seq]), set[int]()
+    found, asked = origins.family(seqs), set[int]()
     while _may_have_copies(meta) and (
         unknown := {each for each in found - asked if each <= origins.unrecorded_seq}
     ):
         asked |= unknown
         for each in sorted(unknown):
-            found = origins.family([*found, *await _guessed(histories, replica, context, each)])
+            found.update(await _guessed(histories, replica, context, each))
+        found = origins.family(found)
     return sorted(each for each in found if not meta.tree.omits(each))
 
 

@@ -62,7 +62,7 @@ async def metas_with_term(replica: Replica, term: int) -> AsyncIterator[ContextM
         if term in context.index_terms():
             yield context.meta
     wanted = ListFilter(ListContexts(status="any"))
-    streams = replica.store.listings.streams(wanted, (term,), None, READS_PER_SLICE)
+    streams = replica.store.listings.streams(wanted, Search((term,), True), None, READS_PER_SLICE)
     for number, (_, context_id) in enumerate(merge(*streams), 1):
         if (meta := stored_meta(replica, context_id)) is not None:
             yield meta
@@ -85,7 +85,7 @@ def _scan(
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
     for search in wanted.searches():
-        for stored in replica.store.listings.streams(wanted, search.terms, after, count):
+        for stored in replica.store.listings.streams(wanted, search, after, count):
             unchanged = (one for one in stored if one[1] not in changed)
             streams.append(zip(unchanged, repeat(search.is_exact)))
         if changes.contexts:

@@ -45,6 +45,7 @@ from context_node.service.privacy.closings import Closings
 from context_node.service.privacy.copies import Copies
 from context_node.service.privacy.descendants import Descendants
 from context_node.service.privacy.member_erasures import MemberErasures
+from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.selections import Selections
 from context_node.service.privacy.threads import Threads
@@ -221,8 +222,15 @@ class Service:
             **common, descendants=self.descendants, feature_level=feature_level
         )
         self.copies = Copies(self.erasures, self.descendants, self.threads)
+        self.memberships = Memberships(
+            **common,
+            reads=self.reads,
+            writes=self.writes,
+            feature_level=self.feature_level,
+            stop_turns_of=lambda context_id, user: self.stops.stop(context_id, None, user),
+        )
         self.member_erasures = MemberErasures(
-            self.erasures, self.reads, self.lists, self.writes, self.descendants, self.threads
+            self.erasures, self.reads, self.lists, self.memberships, self.descendants, self.threads
         )
         self.appends = Appends(
             **common,
@@ -304,7 +312,9 @@ class Service:
             histories=histories,
             tenants=self.tenants,
         )
-        self.selections = Selections(**common, writes=self.writes, tenants=self.tenants)
+        self.selections = Selections(
+            **common, writes=self.writes, files=self.files, tenants=self.tenants
+        )
         self.audit = Audit(**common)
         self.ledger = Ledger(**common)
         self.clock_resets = ClockResets(**common)
@@ -312,6 +322,7 @@ class Service:
         self.leftovers = Leftovers(bucket, cluster_id, lambda: self.backups.shard_origin(0))
         self.backups: Backups = Backups(
             **common,
+            memberships=self.memberships,
             loads=self.loads,
             erasures=self.erasures,
             withholdings=self.withholdings,

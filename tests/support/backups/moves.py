@@ -83,11 +83,7 @@ async def after_recovery(
     folder: Path, server: PostgresServer, arrange: Arrange
 ) -> AsyncIterator[Served]:
     """The cluster is lost, and restored from its archive alone."""
-    name = f"moved_{next(_databases)}"
-    connection = await asyncpg.connect(server.dsn)
-    await connection.execute(f"CREATE DATABASE {name}")
-    await connection.close()
-    dsn = server.dsn.replace("/postgres?", f"/{name}?")
+    dsn = await new_database(server)
     async with (
         served(folder / "old", archive=ARCHIVE) as old,
         archiving(old.node, dsn, tail_keep=None) as archived,
@@ -111,6 +107,15 @@ async def after_import(folder: Path, arrange: Arrange) -> AsyncIterator[Served]:
         for number in range(len(initials)):
             await command(new, "import", folder / f"{number}.jsonl")
         yield new
+
+
+async def new_database(server: PostgresServer) -> str:
+    """Create an empty database, and return its address."""
+    name = f"moved_{next(_databases)}"
+    connection = await asyncpg.connect(server.dsn)
+    await connection.execute(f"CREATE DATABASE {name}")
+    await connection.close()
+    return server.dsn.replace("/postgres?", f"/{name}?")
 
 
 @contextmanager

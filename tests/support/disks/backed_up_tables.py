@@ -25,7 +25,7 @@ DERIVED_TABLES: Final = (
     "pending_deletions",
     *("search_words", "search_blocks", "search_state"),
     "totals",
-    "listings",
+    *("listings", "wide_fields"),
     "file_objects",
     "pending_file_deletions",
 )

@@ -25,9 +25,6 @@ KNOWN_FAULTS = {
     "a model reads somebody else's later question that was stopped": Fault(
         96, r"SENDER: .* has the stopped .* of somebody else"
     ),
-    "a member who is erased in a deleted chat stays a member": Fault(
-        91, r"ROLE: after \['erase member'\] in a deleted chat"
-    ),
     "a result that is sent again after a turn was given up is stored twice": Fault(
         None, r"ONCE: zr\d+x is on a branch twice"
     ),

@@ -179,6 +179,11 @@ class Lives:
         old, sent = chat.now, chat.reference.round
         sent.interrupts = sent.erases_member = True
         body = {"metadata": {"user": chat.user_id("bob")}}
+        narrowed = {"metadata": {**body["metadata"], "org": "another"}}
+        planned = await chat.call("POST", "/v1/erasures", body | {"dry_run": True})
+        require(chat.id in planned.get("shared", ()), "NAMED", f"a dry run gives {planned}")
+        missed = await chat.call("POST", "/v1/erasures", narrowed)
+        require("shared" not in missed, "NAMED", f"the erasure of {narrowed} gives {missed}")
         receipt = await chat.request("erase member", None, "POST", "/v1/erasures", body)
         require(receipt["complete"], "NAMED", f"the erasure of a member gives {receipt}")
         bobs = words_of(chat.references.requests.exchanges_of("bob", old))

@@ -119,7 +119,7 @@ class People:
         if self.owner is not None:
             weights[self._chat.intruders.intrude] = 1 if now.members else 0.2
         if now.members:
-            weights[self.remove_member] = 0.1
+            weights[self.remove_member] = 0.3
         return weights
 
     @property
@@ -136,8 +136,12 @@ class People:
         await self._chat.request("invite", "ann", "PUT", "/members", body)
 
     async def remove_member(self) -> None:
-        body = {"remove": [self._chat.user_id("bob")]}
-        await self._chat.request("remove member", "ann", "PUT", "/members", body)
+        """The owner removes Bob, or he leaves."""
+        chat = self._chat
+        chat.reference.round.interrupts = chat.reference.round.has_stops = True
+        person = "ann" if len(chat.now.messages) % 2 else "bob"
+        body = {"remove": [chat.user_id("bob")]}
+        await chat.request("remove member", person, "PUT", "/members", body)
 
     async def ask(self) -> None:
         await self._ask("ask", self._somebody())

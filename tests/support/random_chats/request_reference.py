@@ -193,11 +193,15 @@ class RequestReference:
                 return is_own
             case "begin":
                 return old.state == "paused"
+            case "remove member":
+                return self.person_of(last) == "bob"
             case _:
                 return request.kind in (*ERASURES, "clear", "hide", "delete")
 
     def _may_drop(self, request: Request, ending: Message, old: Snapshot, new: Snapshot) -> bool:
         is_own = request.person in (None, self.person_of(ending))
+        if request.kind in ("remove member", "erase member"):
+            return self.person_of(ending) == "bob"
         if request.kind == "stop":
             return is_own and self._is_meant_by_stop(request, ending, old)
         if request.kind == "withdraw":  # Those that would have shared its answer go on waiting.
@@ -391,6 +395,11 @@ class RequestReference:
             has_member = False
         about = f"after {sorted(kinds)} in a {'deleted' if new.is_deleted else 'live'} chat"
         require(bool(new.members) == has_member, "ROLE", f"{about}, the members are {new.members}")
+        if "erase member" in kinds:
+            require(not new.has_had_members, "ROLE", f"{about}, the chat still names Bob")
+        if "remove member" in kinds and new.state in ("running", "waiting", "paused"):
+            asker = self._questions[question_with(new.view["turn"]["id"])].person
+            require(asker != "bob", "ROLE", f"{about}, Bob's question is {new.state}")
         is_same = old.metadata.get("user") == new.metadata.get("user")
         require(is_same, "ROLE", f"{about}, the chat has another owner")
 

@@ -28,6 +28,7 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
 from context_node.jobs.backup.erasures import KnownErasures
 from context_node.server.exits import CannotStart, WorkFailed
+from context_node.state.shard.member_records import erase_member
 from context_windows.window.items import timestamp
 from contextstore import AsyncStore
 
@@ -196,8 +197,11 @@ class Restorer:
     async def _restore(self, context: Restorable) -> None:
         row, last_seq = context.row, context.last_seq
         erasures = self._known.of(row.id, context.meta, self._archive.cluster_id)
-        if erasures:
+        members = self._known.members_of(row.id, context.meta, self._archive.cluster_id)
+        if erasures or members:
             self.report.erased[row.id] = erasures
+        for user in members:
+            erase_member(context.meta, user)
         # The whole context was purged, so it must not come back.
         if erasures == [0]:
             self._count(last_seq, 0, 0)

@@ -19,6 +19,7 @@ from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import restore_id
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import ContextMeta
+from context_node.state.shard.member_records import erase_member
 from contextstore import AsyncStore, Conflict, InvalidRequest, TooLarge
 
 CONTEXTS_AT_ONCE = 8
@@ -92,6 +93,8 @@ class Extension:
         context = await restorable(self._archive, row)
         backed_up = self._backed_up.get(_key(row.id, context.meta))
         erasures = self._known.of(row.id, context.meta, self._archive.cluster_id)
+        for user in self._known.members_of(row.id, context.meta, self._archive.cluster_id):
+            erase_member(context.meta, user)
         if erasures == [0]:
             # The cluster purges it again, so that it also leaves the archive.
             if backed_up is None:

@@ -120,7 +120,7 @@ async def restore_backup(
     for shard, part in last_parts:
         await _request(client, "POST", (shard, part))
     # Seq 0 stands for a whole context.
-    if seqs := [seq for some in plan.erasures.values() for _, seq in some]:
+    if seqs := [seq for some in plan.erasures.values() for _, seq in some if type(seq) is int]:
         _say(
             f"Erased {seqs.count(0):,} contexts and {len(seqs) - seqs.count(0):,} messages again,"
             " which were erased after the backup."

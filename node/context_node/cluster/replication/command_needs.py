@@ -18,6 +18,7 @@ from context_node.state.shard.audit import NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.commands import (
+    AddMembers,
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
@@ -26,6 +27,7 @@ from context_node.state.shard.commands import (
     Compare,
     EndForkTasks,
     EndWithdrawals,
+    EraseMember,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -37,6 +39,7 @@ from context_node.state.shard.commands import (
     Purge,
     PutConfig,
     RebuildWindow,
+    RemoveMembers,
     ResetClock,
     ResetTimes,
     RewriteWindow,
@@ -89,6 +92,8 @@ MakesRoom = (
     | EndWithdrawals
     | CloseFork
     | EndForkTasks
+    | RemoveMembers
+    | EraseMember
 )
 """Commands that are accepted even on a full disk, because they free space or need almost none."""
 
@@ -124,6 +129,9 @@ WithoutKey = (
     | WithdrawQuotes
     | WithholdMessages
     | CloseFork
+    | AddMembers
+    | RemoveMembers
+    | EraseMember
 )
 """The Raft log commands that act on one context and do not carry an idempotency key."""
 

@@ -35,7 +35,7 @@ ID_BYTES_MAX = 4096
 """Maximum length of a context id or policy name in a backup that is being restored. It is generous,
 because the cluster that made the backup has already validated them."""
 
-Erasures = Annotated[list[tuple[str, int]], msgspec.Meta(max_length=1_000)]
+Erasures = Annotated[list[tuple[str, int | str]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
 EVENTS_BYTES_MAX = PART_EVENTS * 2048
 YEAR_10000_MS = 253_402_300_800_000

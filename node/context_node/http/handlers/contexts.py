@@ -43,7 +43,6 @@ from context_node.http.schema.bodies import (
     PolicyBody,
     SettingsBody,
 )
-from context_node.http.schema.parsing import check_metadata
 from context_node.http.schema.queries import ContextQuery, DeleteQuery, ListQuery, PutQuery
 from context_node.http.schema.responses import ContextsResponse
 from context_node.http.users import User, no_such_chat, require_role
@@ -70,7 +69,8 @@ from context_node.state.api.requests import (
 from context_node.state.api.searches import Recall
 from context_node.state.api.views import ContextView, TurnState
 from context_node.state.shard.branches import Branch, count_in
-from context_node.state.shard.members import MEMBER, role_of, with_owner
+from context_node.state.shard.members import with_owner
+from context_node.state.shard.metadata_limits import check_metadata
 from context_node.state.shard.retention import LIFE_LEVEL, retention_ms
 from context_windows.compaction.strategies import DEFAULT_NAME
 from context_windows.formats.writing.preamble import check_instructions, check_tools, unwrapped
@@ -210,24 +210,23 @@ async def patch_metadata(
     return shown_context(call, view)
 
 
-@routes.add("PUT", CONTEXT + "/members", WRITE, PATH)
+@routes.add("PUT", CONTEXT + "/members", WRITE, PATH, role="member", makes_room=True)
 async def change_chat_members(call: Call, context_id: str, body: ChatMembersBody) -> ContextView:
     """Let other users read the context and ask in it, or take that right away.
 
     A context that has had members shares nothing with profiles and other contexts. The messages of
-    a removed member stay."""
-    known = (await call.service.reads.get_context(context_id)).metadata
-    patch = {f"{MEMBER}{user}": False for user in body.remove if f"{MEMBER}{user}" in known}
-    patch |= {f"{MEMBER}{user}": True for user in body.add if role_of(known, str(user)) != "owner"}
-    check_metadata(patch, "add", call.limits.metadata_bytes_max)
-    if body.add and (seqs := await call.service.erasures.quoting_others(context_id)):
+    a removed member stay, and their running answer and waiting questions are stopped. A member may
+    only remove themselves."""
+    add, remove = [*map(str, body.add)], [*map(str, body.remove)]
+    if call.user is not None and (add or {*remove} != {call.user.id}):
+        require_role(call.role, "owner", context_id)
+    if add and (seqs := await call.service.erasures.quoting_others(context_id)):
         raise Unprocessable(
             "A history tool has brought text of the owner's other chats into this one. Erase the"
             " messages in details.seqs first, or share a new chat.",
             seqs=seqs,
         )
-    view = await call.service.writes.patch_metadata(context_id, PatchMetadata(patch))
-    return shown_context(call, view)
+    return shown_context(call, await call.service.memberships.change(context_id, add, remove))
 
 
 @routes.add("GET", "/v1/contexts", READ, HANDLER, errors=())

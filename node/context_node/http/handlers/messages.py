@@ -72,6 +72,7 @@ from context_node.state.messages.histories import trace_history
 from context_node.state.messages.texts import plain_text
 from context_node.state.search.secrets import all_masked
 from context_node.state.shard.derived import named_sources
+from context_node.state.shard.members import MEMBERS_LEVEL
 from context_windows.formats.senders import SENT_BY
 from context_windows.messages.audience import AUDIENCE, AUDIENCES
 from context_windows.messages.file_stubs import file_keys
@@ -331,15 +332,18 @@ async def search_context(call: Call, context_id: str, query: SearchQuery) -> Hit
 async def search_contexts(call: Call, query: ContextsSearchQuery, filters: dict[str, str]) -> Hits:
     """Search the histories of many contexts.
 
-    Select the contexts by an id `prefix` or by `metadata.KEY=VALUE`. Deleted contexts are skipped,
-    and so are inactive branches, such as the old version of an edited message.
+    Select the contexts by an id `prefix`, by their `user` or by `metadata.KEY=VALUE`. Deleted
+    contexts are skipped, and so are inactive branches, such as the old version of an edited
+    message.
     """
     prefix = auth.listed_prefix(call.identity, query.prefix)
     if prefix is None:
         return Hits([], True, "off")
+    if query.user is not None:
+        await call.service.feature_level.require(MEMBERS_LEVEL, "Searches by user")
 
     async def search(limit: int, per_context: int) -> Hits:
-        operation = SearchContexts(query.q, prefix, filters, limit, per_context)
+        operation = SearchContexts(query.q, prefix, filters, limit, per_context, query.user)
         return await call.service.searches.search_contexts(operation)
 
     if query.internal:

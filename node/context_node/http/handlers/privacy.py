@@ -28,10 +28,10 @@ from context_node.http.schema.responses import (
     exported_fields,
 )
 from context_node.service.privacy.audit import AuditPosition
-from context_node.service.privacy.selections import FIRST_PAGE, PageStart, Selector
+from context_node.service.privacy.selections import FIRST_PAGE, PageStart
+from context_node.service.privacy.selectors import Selector
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
-from context_node.state.shard.members import OWNER
 from context_node.state.shard.sharing import RecallScope
 from context_windows.window.items import timestamp
 
@@ -65,7 +65,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     """Permanently erase all contexts of a user.
 
     Select the contexts by id `prefix`, by `metadata`, or by both. The facts remembered about the
-    user are erased too, unless other contexts still use them.
+    user are erased too, unless other contexts still use them. With the field `user`, so are that
+    user's exchanges in the chats of others, as far as those match the rest of the selector.
 
     One request erases about 1,000 contexts. If the status is 202, repeat the request with the
     returned cursor. A retry is safe. The API key needs the scopes `read` and `write`.
@@ -88,10 +89,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     else:
         page = await call.service.selections.erase(selector, start, call.actor("selector"), closed)
     shared, threads = list[str](), list[str]()
-    if page.next is None and metadata.keys() == {OWNER}:
-        shared, threads = await _erase_as_member(
-            call, metadata[OWNER], selector.prefix, body.dry_run
-        )
+    if page.next is None:
+        shared, threads = await _erase_as_member(call, selector, body.dry_run)
     if closed is not None:  # This includes the tasks that a failed attempt has left.
         await call.service.closings.finish_under(selector.prefix)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
@@ -99,7 +98,7 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     if page.next is None:
         # Also if nothing was found: the files of an earlier attempt may be there.
         obstacles += filter(None, [await call.service.leftovers.check()])
-    details.count = len(page.contexts)
+    details.count = len(page.contexts) + len(shared)
     call.status = 200 if page.next is None else 202
     return ErasureResponse(
         request_id=call.request[REQUEST_ID],
@@ -116,12 +115,12 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
 
 
 async def _erase_as_member(
-    call: Call, user: str, prefix: str, is_dry_run: bool
+    call: Call, selector: Selector, is_dry_run: bool
 ) -> tuple[list[str], list[str]]:
     members, renew = call.service.member_erasures, call.environment.renew_deadline
     if is_dry_run:
-        return await members.chats_of(user, prefix), []
-    return await members.erase(user, prefix, call.actor("selector"), renew)
+        return await members.chats_of(selector), []
+    return await members.erase(selector, call.actor("selector"), renew)
 
 
 @routes.add(
@@ -133,8 +132,8 @@ async def export_contexts(
     """Stream all contexts of a user as JSON Lines.
 
     Select the contexts by id `prefix`, by `metadata.KEY=VALUE`, or by both. Each line holds one
-    context, in the format that `contextstore import` accepts. If `user` is the only field, further
-    lines have that user's exchanges in the chats of others.
+    context, in the format that `contextstore import` accepts. With the field `user`, further
+    lines have that user's exchanges in those chats of others that match the rest of the selector.
     """
     selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
 
@@ -148,15 +147,13 @@ async def export_contexts(
                 async for chunk in _context_line(call, one.id, one.incarnation, query.notes):
                     yield chunk
             details.count += 1
-        if filters.keys() == {OWNER}:
-            user = filters[OWNER]
-            for context_id in await call.service.member_erasures.chats_of(user, selector.prefix):
-                if query.ids_only:
-                    yield msgspec.json.encode(member_fields(context_id, user)) + b"\n"
-                else:
-                    async for chunk in _member_line(call, context_id, user):
-                        yield chunk
-                details.count += 1
+        for context_id in await call.service.member_erasures.chats_of(selector):
+            if query.ids_only:
+                yield msgspec.json.encode(member_fields(context_id, selector.user)) + b"\n"
+            else:
+                async for chunk in _member_line(call, context_id, selector.user):
+                    yield chunk
+            details.count += 1
         details.outcome = "ok"
 
     return await send_lines(call, lines())

@@ -322,6 +322,8 @@ class SearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ContextsSearchQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     q: Text
     prefix: Prefix = ""
+    user: Annotated[str, Meta(min_length=1, max_length=1_000)] | None = None
+    """Search only the contexts of which this user is the owner or a member."""
     limit: ResultLimit = 20
     per_context: Annotated[int, Meta(ge=1, le=100)] = 3
     """Maximum number of results from one context."""

@@ -226,7 +226,7 @@ def context_row(
         held=held,
         revision=meta.revision,
         status=context.status,
-        metadata=meta.metadata,
+        metadata=meta.shown_metadata,
         created_at_ms=meta.began_at_ms,
         updated_at_ms=meta.updated_at_ms,
         record=exported_record(context.record(unsealed)),

@@ -16,7 +16,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -24,9 +24,16 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged
 from context_node.jobs.backup.pages import BackupInput, Origin, ShardReader
-from context_node.state.shard.audit import EVENTS_MAX, AuditEvent, subject_hash
+from context_node.state.shard.audit import (
+    ERASE_MEMBER,
+    EVENTS_MAX,
+    AuditEvent,
+    member_hash,
+    subject_hash,
+)
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.erasures import erased_seqs
+from context_node.state.shard.member_records import known_users
 from context_node.storage.databases.audit import RESTORED, NumberedEvent
 
 FOLDER: Final = "erasures"
@@ -52,12 +59,22 @@ class _Index(msgspec.Struct):
     upload continues after it."""
 
 
+class _Record(NamedTuple):
+    cluster_id: str
+    incarnation: int
+    created_at_ms: int
+    at_ms: int
+    seq: int
+    revision: int
+
+
 class KnownErasures:
     """A list of the contexts and messages that clusters have erased. A restore looks up each
     context here, so that data erased after the backup does not come back."""
 
     def __init__(self) -> None:
-        self._by_subject: dict[str, set[tuple[str, int, int, int, int]]] = {}
+        self._by_subject: dict[str, set[_Record]] = {}
+        self._has_members = False
         self.used_clusters: set[str] = set()
         """The ids of the clusters whose audit logs show that some of the data being restored was
         erased. Those audit logs must be restored too."""
@@ -65,7 +82,9 @@ class KnownErasures:
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
             at_ms = max(one.at_ms, one.reached_ms + 1)
-            record = cluster_id, one.incarnation, one.created_at_ms, at_ms, one.seq
+            life = one.incarnation, one.created_at_ms
+            record = _Record(cluster_id, *life, at_ms, one.seq, one.revision)
+            self._has_members |= one.action == ERASE_MEMBER
             self._by_subject.setdefault(one.subject, set()).add(record)
 
     def of(
@@ -82,23 +101,41 @@ class KnownErasures:
         """
         if not self._by_subject:
             return []
+        found = self._repeated(subject_hash(context_id), meta, cluster_id, copied_at_ms)
+        seqs = {record.seq for record in found}
+        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.history.erasures)))
+
+    def members_of(
+        self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
+    ) -> list[str]:
+        """As `of`, for the present and former members whom the copy must lose."""
+        return [
+            user
+            for user in (known_users(meta) if self._has_members else ())
+            if self._repeated(member_hash(context_id, user), meta, cluster_id, copied_at_ms)
+        ]
+
+    def _repeated(
+        self, subject: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int
+    ) -> list[_Record]:
+        """Return the erasures of a subject that the restore of this copy must repeat."""
         # The incarnation of a context from a backup is the time of its restore.
         since_ms = max(copied_at_ms, meta.updated_at_ms, meta.incarnation)
-        records = self._by_subject.get(subject_hash(context_id), ())
-        # Ids can be reused, so the creation time must match. An erasure in the very context that
-        # was copied (same cluster and incarnation) always counts. One from before or after a
-        # restore counts only if it is newer than the copy: that restore has already repeated the
-        # older ones, or was told not to.
-        found = [
-            (cluster, seq)
-            for cluster, incarnation, created_at_ms, at_ms, seq in records
-            if created_at_ms == meta.created_at_ms
-            and seq <= meta.last_seq
-            and ((cluster, incarnation) == (cluster_id, meta.incarnation) or at_ms > since_ms)
-        ]
-        self.used_clusters.update(cluster for cluster, _ in found)
-        seqs = {seq for _, seq in found}
-        return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.history.erasures)))
+
+        def is_due(record: _Record) -> bool:
+            # Ids can be reused, so the creation time must match.
+            if record.created_at_ms != meta.created_at_ms or record.seq > meta.last_seq:
+                return False
+            # An erasure in the very context that was copied counts, unless a member is back since.
+            if (record.cluster_id, record.incarnation) == (cluster_id, meta.incarnation):
+                return not 0 < record.revision <= meta.revision
+            # One from before or after a restore counts only if it is newer than the copy: that
+            # restore has already repeated the older ones, or was told not to.
+            return record.at_ms > since_ms
+
+        found = [*filter(is_due, self._by_subject.get(subject, ()))]
+        self.used_clusters.update(record.cluster_id for record in found)
+        return found
 
 
 async def group_events(

@@ -54,7 +54,7 @@ class RestorePlan:
     manifest: Manifest
     shards: int
     policies: list[PolicyRecord]
-    erasures: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
+    erasures: dict[int, list[tuple[str, int | str]]] = field(default_factory=dict)
     """The data that users erased after the backup was made, which the restore must erase again.
     Maps each target shard to (context id, seq) pairs, where seq 0 means the whole context."""
     read_messages: int = 0
@@ -146,8 +146,10 @@ async def plan_restore(
             meta = read_meta(row.record)
             on_context(row.id, meta)
             if known is not None:
-                for seq in known.of(row.id, meta, manifest.cluster_id, manifest.started_at_ms):
-                    plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, seq))
+                copy = row.id, meta, manifest.cluster_id, manifest.started_at_ms
+                repeated: list[int | str] = [*known.of(*copy), *known.members_of(*copy)]
+                for erased in repeated:
+                    plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, erased))
             messages += meta.last_seq
             on_progress(messages)
     return plan

@@ -287,6 +287,7 @@ def _meta_problem(meta: ContextMeta) -> str:
     if meta.turn is not None and not meta.turn.is_valid(meta.last_seq):
         return "its turn does not match its messages"
     _check_object(meta.metadata)
+    _check_object(meta.shown_metadata)
     return ""
 
 

@@ -64,7 +64,8 @@ from context_node.state.shard.context import (
     messages_budget,
     reconfigure,
 )
-from context_node.state.shard.policies import changed_configs, changed_metadata, first_config
+from context_node.state.shard.metadata_changes import changed_metadata
+from context_node.state.shard.policies import changed_configs, first_config
 from context_node.state.shard.preamble_changes import changed_preamble
 from context_node.state.shard.retention import LIFE_LEVEL
 from context_node.state.window.limits import limits_of
@@ -569,7 +570,7 @@ def _changes_nothing(replica: Replica, command: PutConfig, request: PutContext) 
         and command.approvals in (None, meta.approvals)
         and not sets_visibility(meta, command)
         and command.gaps in (None, meta.tree.omitted)
-        and changed_metadata(meta.metadata, command) == meta.metadata
+        and changed_metadata(meta, command) == meta.shown_metadata
         and changed_configs(meta, command, replica.machine.policies)
         == (meta.config, meta.overridden)
     )

@@ -45,6 +45,7 @@ from context_node.state.api.errors import (
     VersionConflict,
     accepted,
 )
+from context_node.state.api.patched_metadata import merged as merged_metadata
 from context_node.state.api.patched_metadata import overlaid
 from context_node.state.api.requests import (
     ChooseBranch,
@@ -82,6 +83,7 @@ from context_node.state.shard.fork_sources import ForkTask
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.shard_state import not_found
 from context_node.state.window.stored_items import recent_info
+from context_windows.formats.senders import SENT_BY, sender_of
 from context_windows.messages.audience import WITHDRAWN, is_for_model
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import SENT_ROLES
@@ -178,6 +180,14 @@ class Writes(Operations):
         if not rows:
             raise not_found(context_id)  # it was purged during the read
         appended = msgspec.json.decode(rows[0][1])["metadata"]
+        if SENT_BY in request.patch and (user := sender_of({"metadata": appended}).user):
+            patched = merged_metadata(appended, request.patch)
+            if sender_of({"metadata": patched}).user != user:
+                raise Unprocessable(
+                    f"{SENT_BY}.user cannot be changed, because an erasure finds a member's"
+                    " messages by it.",
+                    field="metadata",
+                )
         patch = encode_json(request.patch)
         command = PatchMessageMetadata(
             context_id=context_id,

@@ -1,4 +1,4 @@
-"""Erases a single message from a chat.
+"""Erases messages from a chat.
 
 An app can mark a message as *derived* from others, such as a fact that it extracted from them.
 Derived messages are erased along with their source. `copies.py` follows an erasure into the
@@ -33,8 +33,8 @@ from context_node.state.api.marks import Marks
 from context_node.state.api.results import Rewritten
 from context_node.state.api.searches import Source
 from context_node.state.apply.checks import check_seq, model_basis
+from context_node.state.apply.erasure_scopes import ErasureScope
 from context_node.state.apply.erasures import (
-    ErasureScope,
     redacted_window,
     returning_ranges,
     uncounted,
@@ -98,23 +98,37 @@ class MessageErasures(Operations):
         erases the copies that it has.
         """
         replica, context = await find_context(self.shards, context_id)
-        incarnation, version = context.meta.incarnation, context.meta.version
         if not context.meta.tree.omits(seq):
             check_seq(context.meta, seq)
         if not (found := await find_copies(self.loader.histories, replica, context, seq)):
             check_seq(context.meta, seq)  # The fork has neither the message nor a copy.
         # The message itself comes last, so that a retry still finds the copies that have no record.
-        seqs = sorted(found, key=lambda each: each == seq)
+        batches = [[each] for each in sorted(found, key=lambda each: each == seq)]
+        version, derived = await self._erase_batches(replica, context, batches, actor)
+        return Erasing(version, derived, [each for each in found if each != seq])
+
+    @write(On.SHARD_LEADER)
+    async def erase_messages(self, context_id: str, seqs: list[int], actor: Actor) -> None:
+        """As `erase_message`, for several messages that exist. They share one log entry, so the
+        window and its past are rewritten once. Call this from feature level 7 on."""
+        replica, context = await find_context(self.shards, context_id)
+        if found := await find_copies(self.loader.histories, replica, context, *seqs):
+            await self._erase_batches(replica, context, [found], actor)
+
+    async def _erase_batches(
+        self, replica: Replica, context: Context, batches: Sequence[list[int]], actor: Actor
+    ) -> tuple[int, list[int]]:
+        """Return the context's version afterwards, and the derived messages that went too."""
+        context_id, incarnation, version = context.id, context.meta.incarnation, 0
         async with self.quote_cleanups.awaited(replica, [context_id]), self._turn:
-            for each in seqs:
-                attempt = partial(
-                    self._erase_message, replica, context_id, incarnation, each, actor
-                )
+            for seqs in batches:
+                attempt = partial(self._erase, replica, context_id, incarnation, seqs, actor)
                 erased = await self.write_locks.repeat(context_id, attempt, is_urgent=True)
                 version = erased.version
-        if derived := await self.erase_derived(context_id, {context_id: seqs}, actor):
+        all_seqs = {seq for seqs in batches for seq in seqs}
+        if derived := await self.erase_derived(context_id, {context_id: all_seqs}, actor):
             version = require_context(replica, context_id).meta.version
-        return Erasing(version, derived, [each for each in found if each != seq])
+        return version, derived
 
     async def erase_derived(
         self, context_id: str, erased: Erased, actor: Actor = NO_ACTOR
@@ -216,7 +230,7 @@ class MessageErasures(Operations):
 
         `incarnation` tells apart contexts that have had the same id.
         """
-        attempt = partial(self._erase_message, replica, context_id, incarnation, seq, actor)
+        attempt = partial(self._erase, replica, context_id, incarnation, [seq], actor)
         with suppress(ContextNotFound):
             await self.write_locks.repeat(context_id, attempt, is_urgent=True)
 
@@ -230,21 +244,27 @@ class MessageErasures(Operations):
             return 0
         return min(await find_named(histories, replica, context, name), default=1)
 
-    async def _erase_message(
-        self, replica: Replica, context_id: str, incarnation: int, seq: int, actor: Actor
+    async def _erase(
+        self, replica: Replica, context_id: str, incarnation: int, seqs: list[int], actor: Actor
     ) -> Rewritten:
         await replica.flusher.stored()
         context = replica.find(ContextKey(context_id, incarnation))
         if context is None:
             raise not_found(context_id)
-        check_seq(context.meta, seq)
-        command = EraseMessage(context_id, self.now_ms(), self.rules, incarnation, seq, actor=actor)
-        if seq in erased_seqs(context.meta.history.erasures):
-            if may_have_older_title(context.meta, seq):
+        for seq in seqs:
+            check_seq(context.meta, seq)
+        new_command = partial(EraseMessage, context_id, self.now_ms(), self.rules, incarnation)
+        gone = set(erased_seqs(context.meta.history.erasures))
+        if not (left := [seq for seq in seqs if seq not in gone]):
+            if may_have_older_title(context.meta, seqs[0]):
+                command = new_command(seqs[0], actor=actor)
                 return cast(Rewritten, accepted(await replica.propose(command)))
             return Rewritten(context.meta.version)
-        if context.meta.had_passages:
-            command = replace(command, asked_seq=await self._asked_seq(replica, context, seq))
+        asked_seqs = dict.fromkeys(left, 0)
+        for seq in left if context.meta.had_passages else ():
+            asked_seqs[seq] = await self._asked_seq(replica, context, seq)
+        (seq, asked_seq), *more = asked_seqs.items()
+        command = new_command(seq, actor=actor, asked_seq=asked_seq or None, more=(*more,) or None)
         if first_version := await _erase_past_windows(replica, context, command):
             context = require_context(replica, context_id)
         # The command must be prepared again if more messages move to the archive, because it would
@@ -252,8 +272,9 @@ class MessageErasures(Operations):
         basis = replace(
             model_basis(context.meta.config), trimmed_seq=context.meta.archive.trimmed_seq
         )
-        archived = await self._archived_copies(replica, context, ErasureScope.of(context, seq))
-        recounts = await self._recounts(replica, context, seq, archived)
+        scope = ErasureScope.of(context, dict.fromkeys(left, 0))
+        archived = await self._archived_copies(replica, context, scope)
+        recounts = await self._recounts(replica, context, left, archived)
         command = replace(
             command, archived=archived, basis=basis, recounts=recounts, first_version=first_version
         )
@@ -283,34 +304,37 @@ class MessageErasures(Operations):
         return tuple(found[seq] for seq in sorted(found))
 
     async def _recounts(
-        self, replica: Replica, context: Context, seq: int, archived: Sequence[StoredMessage]
+        self, replica: Replica, context: Context, seqs: list[int], archived: Sequence[StoredMessage]
     ) -> tuple[Recount, ...]:
-        """Recount the tokens of the messages that come back into the window when message `seq` is
-        erased.
+        """Recount the tokens of the messages that come back into the window when `seqs` are erased.
 
         Erasing a message deletes any summary of it, which brings the other summarized messages
         back. Their token counts are out of date if the chat has since switched models.
         """
         if not context.meta.history.recounted_seq:
             return ()
-        find = partial(_uncounted, context.id, seq, archived, replica.rules_in_force(self.rules))
+        find = partial(_uncounted, context.id, seqs, archived, replica.rules_in_force(self.rules))
         sealed = await replica.on_copy(context.id, find)
         tools = tools_in_force(replica, context.meta.config, context.preamble.tools)
         return await self.loader.recounts(context.meta, tools, sealed)
 
 
 def _uncounted(
-    context_id: str, seq: int, archived: Sequence[StoredMessage], rules: Rules, copy: MachineCopy
+    context_id: str,
+    seqs: list[int],
+    archived: Sequence[StoredMessage],
+    rules: Rules,
+    copy: MachineCopy,
 ) -> list[Item]:
-    """Simulate erasing message `seq`, and return the messages and summaries that would need new
-    token counts. `copy` is a throwaway copy of the shard's state.
+    """Simulate an erasure, and return the messages and summaries that would need new token
+    counts. `copy` is a throwaway copy of the shard's state.
 
     An erasure can bring older messages back into the window. Their counts are stale if the chat has
     switched models since.
     """
     if (context := copy.machine.contexts.get(context_id)) is None:
         raise not_found(context_id)
-    if (scope := ErasureScope.of(context, seq).on(context.meta.branch)) is None:
+    if (scope := ErasureScope.of(context, dict.fromkeys(seqs, 0)).on(context.meta.branch)) is None:
         return []
     plan, rows = copy.machine.live_plan(context, rules), AppliedRows(copy.store, Changes())
     items = uncounted(context, redacted_window(context, scope, plan, rows, archived))

@@ -7,9 +7,10 @@ it.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -18,16 +19,15 @@ from context_node.admission.scheduler import gather_all, next_slice, take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.control.placement.shard_ids import shard_for
 from context_node.service.contexts.writes import Writes, purge_all
+from context_node.service.files.files import Files
 from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.positions import find_positions
+from context_node.service.privacy.selectors import Selector
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
 from context_node.state.api.errors import ApiError, OutcomeUnknown, Unavailable
-from context_node.state.api.requests import ListContexts
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.context import ACTIVE, read_meta
-from context_node.state.shard.index_terms import scalar_text
-from context_node.state.shard.list_filter import ListFilter
 from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes
 
 PAGE_CONTEXTS = 1_000
@@ -44,34 +44,8 @@ PURGES_AT_ONCE = 100
 """How many contexts a node purges at once when it erases a user. A larger batch would block other
 requests for too long."""
 
-
-class Selector(msgspec.Struct, frozen=True):
-    """A filter for the contexts to export or erase, usually one user's: their id must start with
-    `prefix`, and their metadata must have the given values."""
-
-    prefix: str
-    metadata: Mapping[str, str]
-    profile_id: str = ""
-    """The id of the context that holds the facts remembered about the user. That context does not
-    need to match `prefix`."""
-
-    def filter(self) -> ListFilter:
-        """Return a filter for listing the contexts to export or erase. It can give false positives,
-        so check each result with `has_values`."""
-        return ListFilter(ListContexts(self.prefix, "any", self.metadata))
-
-    def matches(self, context_id: str, metadata: bytes) -> bool:
-        has_id = context_id.startswith(self.prefix) or context_id == self.profile_id
-        return has_id and self.has_values(metadata)
-
-    def has_values(self, metadata: bytes) -> bool:
-        """Return whether a context's JSON `metadata` matches all of this selector's metadata
-        filters, such as `user=42`."""
-        present = msgspec.json.decode(metadata) if self.metadata else {}
-        return all(
-            present.get(name) is not None and _is_spelled(present[name], text)
-            for name, text in self.metadata.items()
-        )
+PASSES_MAX = 16
+"""How often an erasure searches again for forks that were made while it ran."""
 
 
 class Selected(msgspec.Struct, frozen=True, array_like=True):
@@ -80,6 +54,7 @@ class Selected(msgspec.Struct, frozen=True, array_like=True):
     id: str
     incarnation: int
     messages: int
+    is_fork: bool = False
 
 
 class PageStart(NamedTuple):
@@ -114,6 +89,7 @@ class Selections(Operations):
     unavailable."""
 
     writes: Writes
+    files: Files
     tenants: Tenants
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
@@ -173,11 +149,30 @@ class Selections(Operations):
             # The profiles go first, because a repeat could not find them without their chats.
             purged = await self._purge(profiles, actor, None)
             purged += await self._purge(chats, actor, closed_prefix)
+            if page.next is None:
+                purged += await self._purge_new_forks(selector, actor, closed_prefix)
             return Selection(purged, page.next, page.kept_profiles)
         except ApiError as error:
             raise OutcomeUnknown(
                 f"The erasure is not complete; send it again. {error.message}", retry_after_s=1
             ) from error
+
+    async def _purge_new_forks(
+        self, selector: Selector, actor: Actor, closed_prefix: str | None
+    ) -> list[Selected]:
+        """Purge the forks that have appeared where the erasure had already searched. Any other new
+        match is a later chat of the user, and stays."""
+        purged = list[Selected]()
+        for _ in range(PASSES_MAX):
+            page = await self._matches(selector, FIRST_PAGE)
+            forks = [found for found in page.contexts if found.is_fork]
+            while page.next is not None:
+                page = await self._matches(selector, page.next)
+                forks += [found for found in page.contexts if found.is_fork]
+            if not forks:
+                return purged
+            purged += await self._purge(forks, actor, closed_prefix)
+        raise Unavailable("The user's chats keep being forked.")
 
     @read(On.SHARD_REPLICA)
     async def matches_in_shard(
@@ -191,8 +186,12 @@ class Selections(Operations):
         ids = [context_id for _, context_id in positions[:limit]]
         for context_id in [selector.profile_id] * (not after) + ids:
             row = replica.store.context_by_id(context_id)
-            if row is not None and selector.has_values((meta := read_meta(row.record)).metadata):
-                found.append(Selected(row.id, meta.incarnation, meta.last_seq))
+            if row is None:
+                continue
+            meta = read_meta(row.record)
+            if selector.has_values(meta.shown_metadata):
+                is_fork = meta.history.copied_seq > 0
+                found.append(Selected(row.id, meta.incarnation, meta.last_seq, is_fork))
         return found, positions[limit - 1][1] if len(positions) > limit else None
 
     async def _profiles(
@@ -358,11 +357,7 @@ class Selections(Operations):
                     purged.update(await self.purge_and_close_in_shard(shard, some, actor, prefix))
 
         await gather_all(map(purge, by_shard))
+        if contexts:  # A fork that is being copied has their text, and no search finds it yet.
+            cancel = partial(self.files.cancel_forks, source_ids=[one.id for one in contexts])
+            await gather_all(map(cancel, range(self.shards.count)))
         return [one for one in contexts if one.id in purged]
-
-
-def _is_spelled(value: object, text: str) -> bool:
-    """Return whether a metadata value, written as a string, is exactly `text`. Comparing them as
-    numbers could erase the wrong user: the id "0e12" would match the id 0."""
-    is_number = type(value) in (int, float)
-    return scalar_text(value) == (text.removesuffix(".0") if is_number else text)

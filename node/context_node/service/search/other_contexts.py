@@ -254,7 +254,7 @@ class OtherContexts(Operations):
         replica.machine.check_serves()
         await self._mark(replica, scope.profile_id, scope)
         context = replica.context(scope.profile_id)
-        if context is None or not scope.has(context.meta.metadata):
+        if context is None or not scope.has(context.meta.shown_metadata):
             return []
         return await read_entries(self.histories, replica, context.id)
 

@@ -43,7 +43,7 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         return (
             meta.status == ACTIVE
             and (context_id == self.own_id or self.origins.isdisjoint(_origins(context_id, meta)))
-            and self.scope.has(meta.metadata)
+            and self.scope.has(meta.shown_metadata)
             and tenants.of(context_id) == self.scope.tenant
         )
 
@@ -73,7 +73,7 @@ def peers_of(context: Context, policies: dict[str, Policy], tenants: Tenants) ->
     """
     meta, settings = context.meta, recall_for(context.meta.config.policy, policies)
     key = None if settings is None else settings.scope
-    if key is None or (value := scope_value(meta.metadata, key)) is None:
+    if key is None or (value := scope_value(meta.shown_metadata, key)) is None:
         return None
     return Peers(RecallScope(tenants.of(context.id), key, value), _origins(context.id, meta))
 

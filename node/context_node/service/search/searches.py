@@ -457,7 +457,9 @@ async def choose_contexts(
             None to skip that context. With this filter, titles are not searched.
     """
     wanted = ListFilter(
-        ListContexts(request.prefix, "active", request.metadata, "-last_message_at")
+        ListContexts(
+            request.prefix, "active", request.metadata, "-last_message_at", user=request.user
+        )
     )
     chosen: dict[str, Chosen] = {}
     left = min(-(-CONTEXTS_MAX // shards), count_max)

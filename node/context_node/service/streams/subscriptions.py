@@ -131,7 +131,7 @@ class Subscription:
         self._turn = meta.turn and meta.turn.view
         if cursor < 0 and meta.turn is not None and piece_of(meta.turn.draft_seq):
             self._revised[meta.turn.draft_seq] = None  # No read has the unsaved text.
-        self._metadata = meta.metadata
+        self._metadata = meta.metadata, meta.members
         self._is_purged = False
         self._is_over = False
         self._error: Exception | None = None
@@ -162,8 +162,9 @@ class Subscription:
         if event.kind == "message_erased":
             # Buffered frames may contain the erased text (H8).
             self._unread()
-            self._patched.pop(event.first_seq, None)
-            self._erased.append(event.first_seq)
+            for seq in event.erased_seqs:
+                self._patched.pop(seq, None)
+            self._erased += event.erased_seqs
         if event.kind in ("tombstoned", "purged"):
             self._is_purged = event.kind == "purged"
             self._notices.append(
@@ -171,8 +172,8 @@ class Subscription:
             )
         elif event.compacted and self._tree.chosen is None:  # A detour's end reports its window.
             self._notices.append((self._head, Frame("compaction", None, self._state())))
-        if meta is not None and meta.metadata != self._metadata:
-            self._metadata = meta.metadata
+        if meta is not None and (meta.metadata, meta.members) != self._metadata:
+            self._metadata = meta.metadata, meta.members
             self._announce(Frame("context_metadata", None, b"{}"))
         if meta is not None and meta.turn is not None:
             self._note_turn(meta.turn.view)

@@ -32,6 +32,7 @@ from context_node.service.files.files import Files
 from context_node.service.history import ROWS_PER_READ, HistoryReader
 from context_node.service.lookups import stored_replica
 from context_node.service.policies import NamedPolicies, check_numbers, check_total_size
+from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
@@ -91,6 +92,7 @@ class Backups(Operations):
 
     loads: Loads
     erasures: MessageErasures
+    memberships: Memberships
     withholdings: Withholdings
     writes: Writes
     policies: NamedPolicies
@@ -340,10 +342,11 @@ class Backups(Operations):
 
     @write(On.SHARD_LEADER)
     async def repeat_erasures(
-        self, shard: int, backup: str, erasures: list[tuple[str, int]], actor: Actor
+        self, shard: int, backup: str, erasures: list[tuple[str, int | str]], actor: Actor
     ) -> None:
         """Erase again what was erased after the backup was made, so that a restore does not bring
-        it back. Each erasure is (context id, seq), where seq 0 means the whole context.
+        it back. Each erasure is (context id, seq), where seq 0 means the whole context, or
+        (context id, member).
 
         Call this after all shards have their data, and before they reopen to clients. Raises
         `Unprocessable` if the restore has not begun.
@@ -352,7 +355,7 @@ class Backups(Operations):
         progress = replica.machine.restore
         is_restoring(progress, backup)
         restored = progress.incarnation_base
-        names = [name for name, seq in erasures if not seq]
+        names = [name for name, seq in erasures if seq == 0]
         # The backup has the forks as they were before the purge, which may have closed them.
         closes = await self.feature_level.has(ANCESTRY_LEVEL)
         tenant_of = self.writes.quote_cleanups.tenants.of
@@ -366,10 +369,12 @@ class Backups(Operations):
                 for name in some
             ]
             await purge_all(replica, purges)
-        for name, seq in erasures:
-            if seq:
-                await self.withholdings.withhold_restored(replica, name, seq)
-                await self.erasures.erase_restored(replica, name, restored, seq, actor)
+        for name, erased in erasures:
+            if isinstance(erased, str):
+                await self.memberships.erase_restored(replica, name, erased, actor)
+            elif erased:
+                await self.withholdings.withhold_restored(replica, name, erased)
+                await self.erasures.erase_restored(replica, name, restored, erased, actor)
 
     @write(On.SHARD_LEADER)
     async def restore_events(

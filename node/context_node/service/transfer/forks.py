@@ -41,7 +41,6 @@ from context_node.state.api.errors import (
     OutcomeUnknown,
     Stale,
     StorageLimitExceeded,
-    TooLarge,
 )
 from context_node.state.api.patched_metadata import PatchedRow, merged
 from context_node.state.api.requests import FORKED_AT_SEQ, FORKED_FROM, Fork
@@ -65,14 +64,18 @@ from context_node.state.shard.erasures import omitted
 from context_node.state.shard.file_state import Upload
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch
+from context_node.state.shard.member_records import known_users, store_shown_metadata
 from context_node.state.shard.members import (
+    MEMBER,
     OWNER,
     PRIVATE,
     VISIBILITY,
+    check_members,
     is_public,
-    member_fields,
+    members_of,
     user_id,
 )
+from context_node.state.shard.metadata_limits import check_metadata
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.state.shard.preamble_changes import encode_preamble
 from context_node.state.shard.shard_state import not_found
@@ -314,15 +317,19 @@ class Forks(Operations):
         meta.rows.preamble_revision = int(preamble != NO_PREAMBLE)
         # A copy of a shared chat is private, unless the caller shares it too.
         inherited = inherited_metadata(old, seq)
-        private = {VISIBILITY: None, **dict.fromkeys(member_fields(inherited), False)}
-        given = merged(inherited, private | dict(request.metadata or {}))
+        given = merged(inherited, {VISIBILITY: None, **(request.metadata or {})})
         is_own = user_id(given.get(OWNER)) == user_id(inherited.get(OWNER))
         if point.closed_forks and is_own and is_public(given):
             # The deletion cannot find a fork that is finished after it.
             closure = Closure(source_id, old.full_ancestry.uid, old.revision)
             meta.ancestry = replace(meta.ancestry, closed_by=(closure,))
             given = {**given, VISIBILITY: PRIVATE}
-        meta.metadata = _fork_metadata(given, source_id, seq, self.rules.metadata_bytes_max)
+        shown = _fork_metadata(given, old, request) | {FORKED_FROM: source_id, FORKED_AT_SEQ: seq}
+        check_metadata(shown, "metadata", self.rules.metadata_bytes_max, before=inherited)
+        if has_ancestry:
+            store_shown_metadata(meta, encode_json(shown))
+        else:
+            meta.metadata, meta.members = encode_json(shown), b""
         # The fork lacks the rewrites after `version`, and all if the source was restored later.
         lacks_from = version + 1 if past.next_known_version(0) <= version else 0
         return ForkPlan(
@@ -478,18 +485,14 @@ def _fork_meta(old: ContextMeta, point: ForkPoint, prompt_seq: int) -> ContextMe
     return meta
 
 
-def _fork_metadata(given: Mapping[str, Any], source_id: str, seq: int, bytes_max: int) -> bytes:
-    """Encode the metadata for a copy (fork) of a chat as JSON, adding the original's id and the seq
-    at which it was split off. Raises `TooLarge` if the result exceeds `bytes_max`."""
-    metadata = encode_json({**given, FORKED_FROM: source_id, FORKED_AT_SEQ: seq})
-    if len(metadata) > bytes_max:
-        raise TooLarge(
-            f"With {FORKED_FROM} and {FORKED_AT_SEQ}, the fork's metadata has {len(metadata)}"
-            f" bytes; it may have at most {bytes_max}. Give the fork smaller metadata.",
-            field="metadata",
-            bytes_max=bytes_max,
-        )
-    return metadata
+def _fork_metadata(given: Mapping[str, Any], source: ContextMeta, request: Fork) -> dict[str, Any]:
+    """Return a fork's metadata with its members. It has the messages of the source's members, so
+    those are its former members, unless the request names them. Raises `TooLarge`."""
+    members = {MEMBER + user: False for user in known_users(source)}
+    if joining := members_of(request.metadata or {}):
+        members |= {MEMBER + user: True for user in joining}
+        check_members(members)
+    return {**given, **members}
 
 
 def _own_rewrites(

@@ -38,6 +38,8 @@ class SearchContexts(msgspec.Struct, frozen=True):
     metadata: Mapping[str, str] = {}
     limit: int = 20
     per_context: int = 3
+    user: str | None = None
+    """Only the contexts that this user owns or has joined. A node of 0.6 would ignore it."""
 
 
 class Hit(msgspec.Struct, frozen=True):

@@ -868,7 +868,7 @@ def _undo_former_revision(
     history.tokens -= former.row.estimate
     if former.opened.usage is not None:
         history.usage = add_usage(history.usage, former.opened.usage, -1)
-    drop_files(state, context, former.row.seq, kept=new.files)
+    drop_files(state, context, {former.row.seq}, kept=new.files)
 
 
 def _window_version_fields(

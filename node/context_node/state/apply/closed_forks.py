@@ -69,7 +69,7 @@ def sets_visibility(meta: ContextMeta, command: PutConfig) -> bool:
     unless it only repeats the fork's import."""
     if not meta.ancestry.closed_by or command.metadata is None:
         return False
-    return command.ancestry is None or command.metadata != meta.metadata
+    return command.ancestry is None or command.metadata != meta.shown_metadata
 
 
 def forget_closures(meta: ContextMeta) -> None:

@@ -1,6 +1,6 @@
-"""Erases one message from a context's history, and from its current and past windows.
+"""Erases messages from a context's history, and from its current and past windows.
 
-Any summary or quotation of the message is removed too. The gap that a summary leaves is filled with
+Any summary or quotation of them is removed too. The gap that a summary leaves is filled with
 older summaries and original messages, as far as the token budget allows.
 
 An erasure works directly on the database, so the caller must write out buffered changes both before
@@ -9,8 +9,8 @@ and right after it. See docs/design/storage.md.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import filterfalse, groupby
-from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -19,15 +19,15 @@ from context_node.state.api.results import Appended, CommandResult, Done, Rewrit
 from context_node.state.apply import titles
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.checks import check_seq
+from context_node.state.apply.erasure_scopes import ErasureScope, has_any
 from context_node.state.apply.files import drop_files
 from context_node.state.apply.patched_metadata import clear_row
 from context_node.state.apply.recounts import by_item, recounted_item, upper_bound
 from context_node.state.apply.rewrites import restored_item
-from context_node.state.shard.branches import Branch
 from context_node.state.shard.changes import REWRITES_MAX, Found, StoredRows
 from context_node.state.shard.commands import EraseMessage, Recount, Rules, StoredMessage
 from context_node.state.shard.context import Context, ContextMeta, Preview, rowid
-from context_node.state.shard.erasures import Erasure, all_redacted, erased_seqs, redacted
+from context_node.state.shard.erasures import Erasure, all_redacted, erased_seqs
 from context_node.state.shard.hiding import may_reveal
 from context_node.state.shard.past_windows import RewriteRecord, encode_rewrite, read_rewrite
 from context_node.state.shard.shard_state import (
@@ -67,80 +67,6 @@ applies even if the token budget has room for more."""
 ROWS_PER_READ = 16
 
 
-class Derived(Protocol):
-    """Any text that was made from messages, and so must be erased with them, such as a summary, a
-    quote or a chat's preview."""
-
-    @property
-    def made_from(self) -> Sequence[Range]:
-        """The seq ranges of the messages whose content this text may repeat. For a summary, these
-        are the summarized messages."""
-        ...
-
-
-class ErasureScope(NamedTuple):
-    """The messages that are affected by erasing message `seq`.
-
-    Some model providers embed a summary of the chat in their answers. Such a summary could repeat
-    the erased text, so those answers are affected too.
-    """
-
-    seq: int
-    provider_summaries: tuple[int, ...]
-    """The sorted seqs of the answers whose embedded summaries must be erased along with a message.
-    Some model providers put a summary of the chat into an answer, and it could repeat the erased
-    text."""
-    asked_seq: int = 0
-    """As in `EraseMessage`."""
-
-    @classmethod
-    def of(cls, context: Context, seq: int, asked_seq: int = 0) -> ErasureScope:
-        meta = context.meta
-        later = [
-            at
-            for at in meta.history.provider_summaries
-            if at >= seq and seq in meta.tree.branch(at)
-        ]
-        return cls(seq, tuple(later), asked_seq)
-
-    @property
-    def seqs(self) -> tuple[int, ...]:
-        """The seqs of all messages that this erasure changes.
-
-        The erased message comes first. The rest are answers in which the model's provider included
-        a summary of the chat, which could repeat the erased text.
-        """
-        return self.seq, *[at for at in self.provider_summaries if at != self.seq]
-
-    def on(self, branch: Branch) -> ErasureScope | None:
-        """Narrow the set of messages that an erasure affects to those on `branch`. Return None if
-        the erased message is not on that branch.
-
-        A chat gets a new branch when a message is edited or regenerated.
-        """
-        if self.seq not in branch:
-            return None
-        summaries = tuple(seq for seq in self.provider_summaries if seq in branch)
-        return self._replace(provider_summaries=summaries)
-
-    def takes_passages(self, extent: Extent) -> bool:
-        """Whether this extent has the passages of the answer that the message is a step of."""
-        if type(extent) is not Recalled or not extent.is_passages:
-            return False
-        return 0 < self.asked_seq <= extent.seq < self.seq
-
-    def reaches(self, derived: Derived) -> bool:
-        """Return whether a summary, quote or similar text was made from a message that is being
-        erased, and so must be erased too."""
-        return any(first <= seq <= last for first, last in derived.made_from for seq in self.seqs)
-
-    def redacted(self, message: StoredMessage) -> StoredMessage:
-        """Return `message` with any erased content removed."""
-        if message.seq not in self.seqs:
-            return message
-        return redacted(message, [Erasure(message.seq, 0, message.seq == self.seq)])
-
-
 def redacted_extents(extents: Sequence[Extent], scope: ErasureScope) -> list[Extent]:
     """Return a saved window's contents (`extents`) without any summaries or recalled text that
     could reveal an erased message.
@@ -163,13 +89,13 @@ def _without_derived(
     kept: list[Extent] = []
     for extent in extents:
         match extent:
-            case Edited(seq=scope.seq):
-                kept.append(Unchanged(scope.seq, scope.seq))
+            case Edited(seq=seq) if scope.erases(seq):
+                kept.append(Unchanged(seq, seq))
             case Edited(counts=tuple(counts)) if is_discounted and (
                 extent.seq in scope.seqs or not all(counts[:1])
             ):
                 kept.append(replace(extent, counts=None, cut_tokens=()))
-            case Marker(seq=scope.seq):
+            case Marker(seq=seq) if scope.erases(seq):
                 pass
             case Unchanged() | Edited() | Marker():  # They have no text of their own.
                 kept.append(extent)
@@ -207,14 +133,16 @@ def returning_ranges(context: Context, scope: ErasureScope) -> list[Range]:
     """
     extents, branch = context.window_extents(), context.meta.visible()
     ranges = uncovered(extents, scope)
-    if _holds_any(extents, [scope.seq]) and not any(
-        item.role == "user" and not item.is_results_alone() and not item.is_message(scope.seq)
+    if _holds_any(extents, scope.erased) and not any(
+        item.role == "user"
+        and not item.is_results_alone()
+        and not (item.is_message(item.seq) and scope.erases(item.seq))
         for item in without_lists(without_blocks(context.window.items))
     ):  # The window would have no question.
         present = [
             (item.seq, item.to_seq) for item in context.window.items if type(item) is not MarkerItem
         ]
-        ranges = merged([*ranges, *without([(1, scope.seq)], merged(present))])
+        ranges = merged([*ranges, *without([(1, scope.erased[-1])], merged(present))])
     return [each for first, last in ranges for each in branch.between(first, last)]
 
 
@@ -225,15 +153,15 @@ def redacted_window(
     rows: StoredRows,
     archived: Sequence[StoredMessage],
 ) -> list[Item]:
-    """Return a context's window as it should be after the message `scope.seq` is erased.
+    """Return a context's window as it should be after an erasure.
 
-    The message is removed, along with any summary of it. Older messages from the database (`rows`)
-    or the archive (`archived`) fill the freed space. If the chat has switched models, the caller
-    must recount their tokens.
+    The messages are removed, along with any summary of them. Older messages from the database
+    (`rows`) or the archive (`archived`) fill the freed space. If the chat has switched models, the
+    caller must recount their tokens.
     """
     history = _History(context, scope, rows, archived)
     old = context.window.items
-    items = without_messages(old, lambda seq: seq == scope.seq)
+    items = without_messages(old, scope.erases)
     is_discounted = _holds_any(context.window_extents(), scope.provider_summaries)
     extents = _without_derived(to_extents(items), scope, is_discounted)
     if extents != to_extents(items) or is_discounted:
@@ -398,39 +326,40 @@ def _fitting(items: Iterator[Item], room: int, plan: Plan, needs_one: bool) -> l
 
 
 def _holds_any(extents: Sequence[Extent], seqs: Sequence[int]) -> bool:
-    if not seqs:
-        return False
-    return any(first <= seq <= last for first, last in held_ranges(extents) for seq in seqs)
+    return bool(seqs) and has_any(held_ranges(extents), seqs)
 
 
 def erase(state: ShardState, command: EraseMessage, found: Found) -> CommandOutcome:
-    """Permanently erase one message from a context, along with any summaries of it and any copies
+    """Permanently erase messages from a context, along with any summaries of them and any copies
     made by recall. If the command is refused, this raises `ApiError` and changes nothing."""
     context = state.existing(command, command.incarnation)
     meta, rows = context.meta, found.rows
-    check_seq(meta, command.seq)
+    for seq in command.asked_seqs:
+        check_seq(meta, seq)
     assert rows is not None
-    if command.seq in erased_seqs(meta.history.erasures):
+    gone = set(erased_seqs(meta.history.erasures))
+    if not (left := {seq: asked for seq, asked in command.asked_seqs.items() if seq not in gone}):
         return Rewritten(meta.version), _erase_again(state, context, command, rows)
-    scope = ErasureScope.of(context, command.seq, command.asked_seq or 0)
-    # A context with many past windows takes several commands. Only the last erases the message
-    # itself.
+    scope = ErasureScope.of(context, left)
+    # A context with many past windows takes several commands. Only the last erases the messages.
     if command.last_version is not None:
         _erase_past(state, context, command, scope, rows)
         return Done(), None
     if len(rows.rewrites(context.ordinal, command.first_version, meta.version)) == REWRITES_MAX:
         raise Stale("The context has more past windows than one command reads.")
-    _erase_title(context, command, rows)
+    for seq in scope.erased:
+        _erase_title(context, seq, command.rules, rows)
     _note_erasure(meta, scope, command.rules)
     _erase_messages(state, context, scope, rows)
-    drop_files(state, context, scope.seq)
+    drop_files(state, context, set(scope.erased))
     _erase_past(state, context, command, scope, rows)
     _rewrite_window(state, context, command, scope, rows)
-    if (patched := rows.patched(context.ordinal, scope.seq)) is not None:
-        clear_row(state, context, patched)
-    state.record_erasure(context, command.actor, scope.seq)
-    state.erased_messages += 1
-    event = replace(compaction_event(context), kind="message_erased", first_seq=scope.seq)
+    for seq in scope.erased:
+        if (patched := rows.patched(context.ordinal, seq)) is not None:
+            clear_row(state, context, patched)
+        state.record_erasure(context, command.actor, seq)
+    state.erased_messages += len(scope.erased)
+    event = replace(compaction_event(context), kind="message_erased", erased_seqs=scope.erased)
     return Rewritten(meta.version), event
 
 
@@ -440,30 +369,30 @@ def _erase_again(
     """Remove the title that an erasure by a release before 0.7 has left."""
     old = context.meta.metadata
     if titles.may_have_older_title(context.meta, command.seq):
-        _erase_title(context, command, rows)
+        _erase_title(context, command.seq, command.rules, rows)
     if context.meta.metadata == old:
         return None
     state.touch(context)
     return Event("configured", context.id)
 
 
-def _erase_title(context: Context, command: EraseMessage, rows: StoredRows) -> None:
-    stored = rows.messages(context.ordinal, [(command.seq, command.seq)])  # none if it is trimmed
+def _erase_title(context: Context, seq: int, rules: Rules, rows: StoredRows) -> None:
+    stored = rows.messages(context.ordinal, [(seq, seq)])  # none if it is trimmed
     is_question = all(info_decoder.decode(info).role == "user" for _, _, info in stored)
-    titles.note_erasure(context.meta, command.seq, command.rules, is_question=is_question)
+    titles.note_erasure(context.meta, seq, rules, is_question=is_question)
 
 
 def _note_erasure(meta: ContextMeta, scope: ErasureScope, rules: Rules) -> None:
-    meta.opened = [each for each in meta.opened if each.seq != scope.seq]
-    meta.tree = replace(meta.tree, pins=tuple(at for at in meta.tree.pins if at != scope.seq))
+    meta.opened = [each for each in meta.opened if not scope.erases(each.seq)]
+    meta.tree = replace(meta.tree, pins=tuple(filterfalse(scope.erases, meta.tree.pins)))
     if scope.reaches(meta.history.preview):
         meta.history.preview = Preview()
     revision, last_seq = meta.revision + 1, meta.last_seq if rules.compaction_revision > 6 else 0
     # A message that is still streaming needs no entry: the archive's message table does not have it
     # yet, and the client decides what its next save contains.
-    sealed = [seq for seq in scope.seqs[1:] if not meta.open_message(seq)]
+    sealed = [seq for seq in scope.summaries_only if not meta.open_message(seq)]
     meta.history.erasures += (
-        Erasure(scope.seq, revision, last_seq=last_seq),
+        *[Erasure(seq, revision, last_seq=last_seq) for seq in scope.erased],
         *[Erasure(seq, revision, is_whole=False, last_seq=last_seq) for seq in sealed],
     )
     meta.history.provider_summaries = tuple(
@@ -475,7 +404,7 @@ def _erase_messages(
     state: ShardState, context: Context, scope: ErasureScope, rows: StoredRows
 ) -> None:
     changes, ordinal = state.changes, context.ordinal
-    changes.erased_messages.append(rowid(ordinal, scope.seq))
+    changes.erased_messages += [rowid(ordinal, seq) for seq in scope.erased]
     for seq in scope.seqs:
         if not context.meta.open_message(seq):
             changes.erased_ids.append((ordinal, seq))
@@ -499,23 +428,21 @@ def _erase_past(
     """
     versions: set[int] = set()  # of the rewrites that gave an erased summary
     records = past_records(context, rows, command.first_version, command.last_version)
-    earlier = context.meta.tree.branch(scope.seq)
-    is_marked = command.rules.compaction_revision > 5
+    tree, is_marked = context.meta.tree, command.rules.compaction_revision > 5
     for version, head, old in records:
-        if (lost := scope.on(context.meta.tree.branch(head))) is None:
-            # An answer's passages are stored before its later steps.
-            if head in earlier and any(map(scope.takes_passages, old.extents)):
-                extents = [*filterfalse(scope.takes_passages, old.extents)]
-                new = replace(old, extents=extents, is_redacted=True)
-                state.changes.add_rewrite(context, version, encode_rewrite(new))
-            continue
-        versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
-        extents = redacted_extents(old.extents, lost)
-        if extents != old.extents:
-            ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
-            new = replace(old, extents=extents, uncovered=tuple(ranges), is_redacted=is_marked)
+        new = old
+        if (lost := scope.on(tree.branch(head))) is not None:
+            versions.update(each.origin[0] for each in own_summaries(old) if lost.reaches(each))
+            if (extents := redacted_extents(old.extents, lost)) != old.extents:
+                ranges = merged([*old.uncovered, *uncovered(old.extents, lost)])
+                new = replace(old, extents=extents, uncovered=tuple(ranges), is_redacted=is_marked)
+        # An answer's passages are stored before its later steps.
+        is_taken = partial(scope.takes_earlier_passages, tree=tree, head=head)
+        if any(map(is_taken, new.extents)):
+            new = replace(new, extents=[*filterfalse(is_taken, new.extents)], is_redacted=True)
+        if new is not old:
             state.changes.add_rewrite(context, version, encode_rewrite(new))
-    was_patched = rows.patched(context.ordinal, scope.seq) is not None
+    was_patched = any(rows.patched(context.ordinal, seq) is not None for seq in scope.erased)
     for key, result in rows.keys(context.ordinal):
         if _had_text(result, scope, versions, was_patched=was_patched):
             state.changes.erased_keys.append((context.ordinal, key))
@@ -531,11 +458,11 @@ def _had_text(
         result: What the earlier request returned.
         scope: The messages being erased.
         versions: The window versions that were created by summarizing those messages.
-        was_patched: Whether the metadata of message `scope.seq` was edited.
+        was_patched: Whether the metadata of an erased message was edited.
     """
     match result:
         case Appended(first_seq, last_seq):
-            return any(first_seq <= seq <= last_seq for seq in scope.seqs)
+            return has_any([(first_seq, last_seq)], scope.seqs)
         case Rewritten(version):
             return version in versions
         case Done():  # It does not say which message was patched.
@@ -563,7 +490,10 @@ def _rewrite_window(
         items = redacted_window(context, lost, plan, rows, archived)
         window.replace_items(_counted(context, items, command.recounts))
         window.is_discount_due = True  # an earlier summary of a provider may count again
-    elif meta.head_seq in meta.tree.branch(scope.seq) and scope.asked_seq:
+    if any(
+        scope.asked_seqs[seq] and seq > meta.head_seq and meta.head_seq in meta.tree.branch(seq)
+        for seq in scope.erased
+    ):
         window.replace_items([item for item in window.items if not item.is_passages()])
     # Advance the version even if the window is unchanged. That cancels any work that has read the
     # message, such as a summary in progress.

@@ -3,7 +3,7 @@
 A file can be attached only after all of its content has been replicated through the Raft log.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.results import Done
@@ -74,13 +74,15 @@ def add_files(state: ShardState, context: Context, seq: int, files: Iterable[Fil
             _hold(state, context, file.digest, held, (*held.seqs, seq))
 
 
-def drop_files(state: ShardState, context: Context, seq: int, kept: Sequence[FileRef] = ()) -> None:
-    """Detach all files except `kept` from message `seq`. A file that is no longer attached to any
+def drop_files(
+    state: ShardState, context: Context, seqs: Set[int], kept: Sequence[FileRef] = ()
+) -> None:
+    """Detach all files except `kept` from these messages. A file that is no longer attached to any
     message becomes eligible for deletion."""
     digests = {file.digest for file in kept}
     for digest, held in list(context.files.items()):
-        if seq in held.seqs and digest not in digests:
-            _hold(state, context, digest, held, tuple(one for one in held.seqs if one != seq))
+        if not seqs.isdisjoint(held.seqs) and digest not in digests:
+            _hold(state, context, digest, held, tuple(seq for seq in held.seqs if seq not in seqs))
 
 
 def _store_chunk(state: ShardState, command: StoreChunk) -> None:

@@ -36,6 +36,7 @@ from context_node.state.apply.loads import (
     load_rows,
     restore_policies,
 )
+from context_node.state.apply.members import add_members, forget_member, remove_members
 from context_node.state.apply.patched_metadata import patch_message
 from context_node.state.apply.pins import pin
 from context_node.state.apply.quote_cleanups import (
@@ -55,7 +56,7 @@ from context_node.state.apply.switches import (
     head_window,
     switch_branch,
 )
-from context_node.state.apply.titles import set_metadata
+from context_node.state.apply.titles import checked_title
 from context_node.state.apply.turns import append_to_turn, stop_turn_if_gone
 from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
@@ -69,6 +70,7 @@ from context_node.state.shard.cluster_state import (
     SetReplication,
 )
 from context_node.state.shard.commands import (
+    AddMembers,
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
@@ -81,6 +83,7 @@ from context_node.state.shard.commands import (
     DeletePolicyCommand,
     EndForkTasks,
     EndWithdrawals,
+    EraseMember,
     EraseMessage,
     FailRun,
     FinishLoad,
@@ -96,6 +99,7 @@ from context_node.state.shard.commands import (
     PutPolicyCommand,
     RebuildWindow,
     Recount,
+    RemoveMembers,
     ReportUsage,
     ResetClock,
     ResetTimes,
@@ -114,6 +118,7 @@ from context_node.state.shard.context import (
     TOMBSTONED,
     Config,
     Context,
+    ContextMeta,
     RowsGone,
     messages_budget,
     reconfigure,
@@ -121,15 +126,18 @@ from context_node.state.shard.context import (
 from context_node.state.shard.file_state import EndUpload, MoveFile, StoreChunk
 from context_node.state.shard.ledger import NoteUsage, with_report
 from context_node.state.shard.loads import CANCELLED, BeginRestore, EndRestore, LoadRows, restore_of
+from context_node.state.shard.member_records import store_shown_metadata
 from context_node.state.shard.members import VISIBILITY
+from context_node.state.shard.metadata_changes import (
+    changed_metadata,
+    patched_metadata,
+    records_members,
+)
 from context_node.state.shard.policies import (
     changed_configs,
-    changed_metadata,
-    checked_metadata,
     copy_policy,
     deleted_policy,
     first_config,
-    merge_patch,
     numbered_policy,
 )
 from context_node.state.shard.preamble_changes import changed_preamble
@@ -184,7 +192,8 @@ class Machine(ShardState):
             before = shared_state(context)
             outcome = self._apply_other(index, command, found)
             if context is not None and isinstance(command, SwitchBranch | EraseMessage | Tombstone):
-                stop_turn_if_gone(context.meta, command.seq if type(command) is EraseMessage else 0)
+                erased = command.asked_seqs if type(command) is EraseMessage else ()
+                stop_turn_if_gone(context.meta, erased)
             if context is not None and before is not None:
                 note_cleanup(self, index, context, before)
             return outcome
@@ -207,6 +216,12 @@ class Machine(ShardState):
                 return self._purge(index, command)
             case CloseFork():
                 return Done(), close_fork(self, command)
+            case AddMembers():
+                return Done(), add_members(self, command)
+            case RemoveMembers():
+                return Done(), remove_members(self, command)
+            case EraseMember():
+                return Done(), forget_member(self, command)
             case EndForkTasks():
                 for done in command.indexes:
                     self.fork_tasks.pop(done, None)
@@ -322,15 +337,15 @@ class Machine(ShardState):
         known = self.known_key(context, command.key, command.rules, found)
         if known is not None:
             return known, None
-        old, was_deleted = context.meta.metadata, context.meta.status == TOMBSTONED
+        old, was_deleted = context.meta.shown_metadata, context.meta.status == TOMBSTONED
         written_at_ms = context.meta.updated_at_ms
         event = self._configure(context, command)
         is_change = command.sets_window or command.retention is not None
-        if was_deleted and not is_change and context.meta.metadata == old:
+        if was_deleted and not is_change and context.meta.shown_metadata == old:
             _keep_idle(context, written_at_ms, command.rules)
         if was_deleted and context.meta.ancestry.closed_forks:
             add_task(self, index, context, None)
-        if event is None and context.meta.metadata != old:
+        if event is None and context.meta.shown_metadata != old:
             event = Event("configured", context.id)
         result = Put(False, context.meta.version, context.meta.revision)
         self.remember(context, command.key, command.rules, result)
@@ -343,7 +358,7 @@ class Machine(ShardState):
             check_active(context)
         meta = context.meta
         config, overridden = changed_configs(meta, command, self.policies)
-        metadata = changed_metadata(meta.metadata, command)
+        metadata = changed_metadata(meta, command)
         own = changed_preamble(
             context.preamble, meta.config.tokenizer, command.preamble, config.tokenizer
         )
@@ -358,7 +373,7 @@ class Machine(ShardState):
         if command.gaps and not meta.tree.may_omit(command.gaps, meta.last_seq):
             raise Unprocessable("gaps must be branches that nothing continues.", field="gaps")
         # All checks have passed. Nothing below may raise, because the state changes from here on.
-        is_changed = is_configured or metadata != meta.metadata
+        is_changed = is_configured or metadata != meta.shown_metadata
         settings_hash = command.settings_hash or ("" if is_changed else meta.settings_hash)
         is_changed |= settings_hash != meta.settings_hash or meta.status != ACTIVE
         is_changed |= command.approvals not in (None, meta.approvals)
@@ -372,7 +387,7 @@ class Machine(ShardState):
         is_recounted = config.tokenizer != old.tokenizer or command.recounts is not None
         reconfigure(meta, config, preamble, is_recounted)
         meta.overridden, meta.settings_hash = overridden, settings_hash
-        set_metadata(meta, metadata, command.rules)
+        _set_metadata(meta, metadata, command.rules)
         meta.status, meta.tombstoned_at_ms, meta.purge_after_ms = ACTIVE, None, None
         meta.approvals = command.approvals or meta.approvals
         meta.tree = replace(meta.tree, omitted=command.gaps or meta.tree.omitted)
@@ -394,9 +409,9 @@ class Machine(ShardState):
         config = first_config(command, self.policies)
         own = changed_preamble(NO_PREAMBLE, "", command.preamble, config.tokenizer)
         self.checked_preamble(config, own)
-        metadata = changed_metadata(b"{}", command)
+        metadata = changed_metadata(None, command)
         context = self.create(index, command.context_id, config, own)
-        set_metadata(context.meta, metadata, command.rules)
+        _set_metadata(context.meta, metadata, command.rules)
         context.meta.settings_hash = command.settings_hash
         context.meta.approvals = command.approvals or context.meta.approvals
         context.meta.ancestry = command.ancestry or context.meta.ancestry
@@ -428,13 +443,13 @@ class Machine(ShardState):
 
     def _patch(self, context: Context, command: PatchMetadataCommand) -> CommandOutcome:
         meta = context.meta
-        metadata = checked_metadata(merge_patch(meta.metadata, command.patch), command.rules)
-        event, old = None, meta.metadata
-        set_metadata(meta, metadata, command.rules)
+        metadata = patched_metadata(meta, command.patch, command.rules)
+        event, old = None, meta.shown_metadata
+        _set_metadata(meta, metadata, command.rules)
         is_set = bool(meta.ancestry.closed_by) and VISIBILITY in msgspec.json.decode(command.patch)
         if is_set:
             forget_closures(meta)
-        if is_set or meta.metadata != old:
+        if is_set or meta.shown_metadata != old:
             event = self.settle(context, command.rules, is_changed=False, must_compact=False)
             event = event or Event("configured", context.id)
         return Put(False, meta.version, meta.revision), event
@@ -461,9 +476,8 @@ class Machine(ShardState):
             event = Event("tombstoned", context.id)
         elif command.purge_after_ms is not None:
             purge_at_ms = self.clock_ms + command.purge_after_ms
-            if (
-                meta.purge_at_ms is None or purge_at_ms < meta.purge_at_ms
-            ):  # A retry delays nothing.
+            # A retry delays nothing.
+            if meta.purge_at_ms is None or purge_at_ms < meta.purge_at_ms:
                 meta.purge_after_ms = purge_at_ms - (meta.tombstoned_at_ms or 0)
                 self.touch(context)
         _keep_idle(context, written_at_ms, command.rules)
@@ -514,10 +528,20 @@ def _keep_idle(context: Context, written_at_ms: int, rules: Rules) -> None:
         context.meta.updated_at_ms = written_at_ms
 
 
+def _set_metadata(meta: ContextMeta, shown: bytes, rules: Rules) -> None:
+    shown = checked_title(meta, shown, rules)
+    if shown == meta.shown_metadata:
+        return
+    if records_members(meta, rules):
+        store_shown_metadata(meta, shown)
+    else:
+        meta.metadata = shown
+
+
 def _needs_open_shard(command: Command) -> bool:
     """Return whether a command must be refused while the shard is restoring a backup. Clients'
     writes are refused, but commands that the restore itself sends are not."""
-    if isinstance(command, Purge | EraseMessage):
+    if isinstance(command, Purge | EraseMessage | EraseMember):
         return command.actor.cause != "restore"
     if isinstance(command, WithholdMessages):
         return False

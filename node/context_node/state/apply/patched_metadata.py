@@ -23,7 +23,8 @@ from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import PatchMessageMetadata
 from context_node.state.shard.context import Context
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.shard.policies import checked_metadata
+from context_node.state.shard.metadata_changes import check_size
+from context_node.state.shard.metadata_limits import OF_MESSAGE
 from context_node.state.shard.shard_state import CommandOutcome, Event, ShardState
 from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import encode_json
@@ -51,8 +52,10 @@ def patch_message(state: ShardState, command: PatchMessageMetadata, found: Found
     growth = row_bytes(members) - (0 if row is None else row_bytes(old))
     event = None
     if members != old:
-        checked_metadata(metadata, command.rules)
-        _check_size(meta.rows.patched_bytes + growth)
+        if not command.is_removal:
+            check_size(metadata, encode_json(overlaid(appended, old)), command.rules, OF_MESSAGE)
+            if growth > 0 or command.rules.compaction_revision < 7:
+                _check_total(meta.rows.patched_bytes + growth)
         meta.revision += 1
         meta.rows.patched_bytes += growth
         _store(state, context, seq, members)
@@ -92,7 +95,7 @@ def _store(state: ShardState, context: Context, seq: int, members: bytes) -> Non
     changes.touch(context)
 
 
-def _check_size(patched_bytes: int) -> None:
+def _check_total(patched_bytes: int) -> None:
     if patched_bytes > PATCHED_BYTES_MAX:
         raise TooLarge(
             f"The patched metadata of all messages of this context would be {patched_bytes} bytes;"

@@ -33,7 +33,7 @@ def share(state: ShardState, command: ShareContext) -> None:
     is later erased, this record tells the node to look for copies."""
     context = state.existing(command)
     sharing = context.meta.sharing
-    if command.scope not in sharing.shared_in and command.scope.has(context.meta.metadata):
+    if command.scope not in sharing.shared_in and command.scope.has(context.meta.shown_metadata):
         context.meta.sharing = replace(sharing, shared_in=(*sharing.shared_in, command.scope))
         state.changes.touch(context)
 
@@ -78,7 +78,7 @@ def shared_state(context: Context | None) -> SharedState | None:
     """
     if context is None or not (scopes := (meta := context.meta).sharing.shared_in):
         return None
-    is_in_scopes = tuple([scope.has(meta.metadata) for scope in scopes])
+    is_in_scopes = tuple([scope.has(meta.shown_metadata) for scope in scopes])
     history, withheld_seq = meta.history, meta.sharing.withheld_seq
     return SharedState(
         meta.status, len(history.erasures), history.hiding, withheld_seq, is_in_scopes

@@ -23,14 +23,15 @@ _SIGN: Final = b'"' + TITLE.encode()
 _decode = msgspec.json.Decoder(dict[str, Any]).decode
 
 
-def set_metadata(meta: ContextMeta, metadata: bytes, rules: Rules) -> None:
-    """Store a client's new metadata, but without a title that may come from a lost question.
+def checked_title(meta: ContextMeta, metadata: bytes, rules: Rules) -> bytes:
+    """Note the source of the title in a client's new metadata, which the caller then stores. Return
+    the metadata without a title that may come from a lost question.
 
     That is no error, because the title would be gone too if it had arrived a moment earlier.
     """
     if _records_sources(rules) and _SIGN in metadata:
-        metadata = _with_checked_title(meta, metadata)
-    meta.metadata = metadata
+        return _with_checked_title(meta, metadata)
+    return metadata
 
 
 def note_erasure(meta: ContextMeta, seq: int, rules: Rules, *, is_question: bool) -> None:

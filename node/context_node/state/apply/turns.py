@@ -1,5 +1,7 @@
 """Applies the appends that change a turn, and stops a turn whose messages are gone."""
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from context_node.state.api.errors import IdempotencyConflict, TurnOutdated
@@ -61,18 +63,18 @@ def with_draft(command: AppendMessages) -> tuple[PreparedMessage, ...]:
     return command.messages if draft is None else (*command.messages, draft)
 
 
-def stop_turn_if_gone(meta: ContextMeta, erased_seq: int = 0) -> None:
+def stop_turn_if_gone(meta: ContextMeta, just_erased: Collection[int] = ()) -> None:
     """Stop the turn if a question or its newest message is gone, and let no such question wait.
 
-    Call this after any command that may clear, hide, erase or delete. `erased_seq` is the message
-    that it has erased, if any. The leader marks the draft afterwards.
+    Call this after any command that may clear, hide, erase or delete. `just_erased` are the
+    messages that it was to erase. The leader marks the draft afterwards.
     """
     turn = meta.turn
     if turn is None or not (turn.needs_worker or turn.state == "paused"):
         return
     if meta.status == ACTIVE and meta.history.hiding is None and not meta.history.erasures:
         return
-    erased, hidden = erased_seqs(meta.history.erasures), meta.hidden()
+    erased, hidden = set(erased_seqs(meta.history.erasures)), meta.hidden()
 
     def is_gone(seq: int) -> bool:
         is_hidden = any(each.first <= seq <= each.last for each in hidden)
@@ -81,8 +83,9 @@ def stop_turn_if_gone(meta: ContextMeta, erased_seq: int = 0) -> None:
     waiting = tuple(each for each in turn.waiting if not is_gone(each.seq))
     must_stop = is_gone(turn.last.seq) or is_gone(turn.last_seq)
     # The model has read an erased message of its branch, and might repeat it.
-    if erased_seq in erased:
-        must_stop |= erased_seq in meta.tree.branch(turn.last_seq)
+    if lost := erased.intersection(just_erased):
+        branch = meta.tree.branch(turn.last_seq)
+        must_stop |= any(seq in branch for seq in lost)
     if must_stop and turn.state in ("running", "paused"):
         turn = turn.after("stop")
     is_closed = turn.state != "running" and meta.open_message(turn.draft_seq) is None

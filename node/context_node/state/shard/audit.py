@@ -19,6 +19,7 @@ EVENT_BYTES: Final = 256
 
 PURGE: Final = "purgeContext"
 ERASE_MESSAGE: Final = "eraseMessage"
+ERASE_MEMBER: Final = "eraseMember"
 
 Cause = Literal["request", "selector", "retention", "restore"]
 
@@ -43,8 +44,9 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     at_ms: int
     action: str
-    """The name of the audited action. It is "purgeContext" if a whole context was erased, and
-    "eraseMessage" if one message was. For an API call, it is the name of the route."""
+    """The name of the audited action. It is "purgeContext" if a whole context was erased,
+    "eraseMessage" if one message was, and "eraseMember" if a member was. For an API call, it is the
+    name of the route."""
     actor: Actor
     subject: str = ""
     """A hash of the id of the context that the audited action affected. For an action on many
@@ -69,6 +71,9 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     It shows that this event happened after any backup dated up to that time, even if the event's
     own timestamp is earlier.
     """
+    revision: int = 0
+    """For a member: the context's revision after the erasure. A copy with this revision or a later
+    one has the user only if they were invited again."""
 
 
 class AuditFilter(msgspec.Struct, frozen=True):
@@ -103,6 +108,12 @@ class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-res
     total: int
     skipped: int
     events: list[AuditEvent]
+
+
+def member_hash(context_id: str, user: str) -> str:
+    """Return the subject of a member's erasure. It must differ from that of the context, or a
+    restore by release 0.6 would take the event for a purge."""
+    return subject_hash(f"{context_id} {user}")
 
 
 def subject_hash(text: str) -> str:

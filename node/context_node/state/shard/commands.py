@@ -22,12 +22,13 @@ from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
 from context_node.state.shard.approvals import Approvals
-from context_node.state.shard.audit import Actor, NoteCall, RestoreEvents
+from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.ledger import NoteUsage
 from context_node.state.shard.loads import Completion, LoadCommand
+from context_node.state.shard.members import MEMBERS_LEVEL
 from context_node.state.shard.preamble_changes import PreambleChange
 from context_node.state.shard.retention import ForgetKeys, WatchRetention
 from context_node.state.shard.sharing import RecallScope
@@ -473,6 +474,25 @@ class Purge(ContextWrite, frozen=True, tag="purge/1"):
     """As in `Tombstone`."""
 
 
+class AddMembers(ContextWrite, frozen=True, tag="members-add/1"):
+    """A command that lets users join a context."""
+
+    users: tuple[str, ...]
+
+
+class RemoveMembers(ContextWrite, frozen=True, tag="members-remove/1"):
+    """A command that makes users former members of a context."""
+
+    users: tuple[str, ...]
+
+
+class EraseMember(ContextWrite, frozen=True, tag="member-erase/1"):
+    """A command that takes a former member's id out of a context, once their messages are gone."""
+
+    user: str
+    actor: Actor
+
+
 class CloseFork(ContextWrite, frozen=True, tag="close-fork/1"):
     """A command that makes a public fork private because an ancestor was deleted, or undoes that.
     It has no effect unless the fork has this `uid`."""
@@ -522,6 +542,13 @@ class EraseMessage(ContextWrite, frozen=True, tag="erase-message/1"):
     """
     asked_seq: int | None = None
     """For a step of an answer: the first question whose passages go with it."""
+    more: tuple[tuple[int, int], ...] | None = None
+    """From feature level 7 on: further messages to erase, each as `(seq, asked_seq or 0)`."""
+
+    @property
+    def asked_seqs(self) -> dict[int, int]:
+        """The `asked_seq` of each message to erase, or 0, by its seq."""
+        return {self.seq: self.asked_seq or 0, **dict(self.more or ())}
 
 
 class Archived(msgspec.Struct, frozen=True, array_like=True):
@@ -809,6 +836,9 @@ ContextCommand = (
     | WithdrawQuotes
     | WithholdMessages
     | CloseFork
+    | AddMembers
+    | RemoveMembers
+    | EraseMember
 )
 PreparedCommand = (
     AppendMessages
@@ -875,6 +905,8 @@ _GROWN_FIELDS: Final[Mapping[type, Mapping[str, Callable[[Any], bytes]]]] = {
         "recall": record_encoder(Candidates),
     },
     PutConfig: {"defaults": record_encoder(Defaults), "head": record_encoder(NewHead)},
+    NoteCall: {"event": record_encoder(AuditEvent)},
+    RestoreEvents: {"events": record_encoder(list[AuditEvent])},
     SwitchBranch: {"head": record_encoder(NewHead)},
     PutPolicyCommand: {"record": record_encoder(PolicyRecord)},
     CopyPolicy: {"record": record_encoder(PolicyRecord)},
@@ -892,7 +924,7 @@ _ADDED_FIELDS: Final[Mapping[type, int]] = {
     PutConfig: 6,
     AppendMessages: 3,
     DeletePolicyCommand: 1,
-    EraseMessage: 1,
+    EraseMessage: 2,
     Tombstone: 2,
     Purge: 1,
     PatchMessageMetadata: 1,
@@ -940,7 +972,13 @@ NEWEST: Final = 7
 """The newest version of the Raft command set that this release supports. A newly created cluster
 uses it from the start."""
 
-SINCE: Final[Mapping[type, int]] = {CloseFork: ANCESTRY_LEVEL, EndForkTasks: ANCESTRY_LEVEL}
+SINCE: Final[Mapping[type, int]] = {
+    CloseFork: ANCESTRY_LEVEL,
+    EndForkTasks: ANCESTRY_LEVEL,
+    AddMembers: MEMBERS_LEVEL,
+    RemoveMembers: MEMBERS_LEVEL,
+    EraseMember: MEMBERS_LEVEL,
+}
 """Maps a command type to the version of the Raft command set that introduced it. Release 0.4
 knows the types that are not listed."""
 

@@ -30,6 +30,7 @@ from context_node.state.shard.erasures import Erasure
 from context_node.state.shard.file_state import HeldFile
 from context_node.state.shard.hiding import Hidden, Hiding, spans
 from context_node.state.shard.index_terms import index_terms
+from context_node.state.shard.members import with_members
 from context_node.state.shard.open_messages import (
     FOLLOWER_BYTES_MAX,
     FOLLOWERS_MAX,
@@ -385,6 +386,8 @@ class ContextMeta(msgspec.Struct, array_like=True):
     """Its `uid` is stored only for an imported context; see `full_ancestry`."""
     purge_after_ms: int | None = None
     """For a deleted context: how long after `tombstoned_at_ms` it is purged at the latest."""
+    members: bytes = b""
+    """A JSON object with a field for each present and former member; see `members.py`."""
 
     def copy(self) -> ContextMeta:
         """Return a copy that shares no mutable state with the original."""
@@ -393,6 +396,11 @@ class ContextMeta(msgspec.Struct, array_like=True):
         return replace(
             self, opened=opened, **{name: replace(getattr(self, name)) for name in groups}
         )
+
+    @property
+    def shown_metadata(self) -> bytes:
+        """The metadata that readers see, which has the members too."""
+        return with_members(self.metadata, self.members)
 
     @property
     def full_ancestry(self) -> Ancestry:
@@ -852,7 +860,7 @@ class Context:
         filter such as `user=42` finds it. The result is cached."""
         meta, known = self.meta, self._terms
         meta.window.tokens = self.window.tokens
-        inputs = meta.metadata, flags(meta)
+        inputs = meta.shown_metadata, flags(meta)
         if known is None or known[0] != inputs:
             known = self._terms = inputs, index_terms(self.id, *inputs)
         return known[1]
@@ -1051,7 +1059,7 @@ def context_size_bytes(meta: ContextMeta, own: Preamble) -> int:
     The size is that of one uncompressed copy, so it is the same on all replicas and after a
     restore.
     """
-    settings = meta.metadata, meta.config.policy.config, own.instructions, own.tools
+    settings = meta.shown_metadata, meta.config.policy.config, own.instructions, own.tools
     return (
         CONTEXT_BYTES
         + meta.rows.patched_bytes

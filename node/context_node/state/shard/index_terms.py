@@ -19,8 +19,8 @@ EVERY: Final = 0
 no filter looks up this key."""
 
 WIDE: Final = 1
-"""The catch-all key in the index that finds contexts by metadata. Contexts with too many fields to
-index are filed under it, and every metadata query checks them one by one."""
+"""The key that a context has in place of those of its fields, if it has more than `FIELDS_MAX`, as
+a chat with many members does. Its fields are in another index, which an append does not update."""
 
 FIELDS_MAX: Final = 32
 

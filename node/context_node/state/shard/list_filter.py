@@ -37,6 +37,9 @@ class Search(NamedTuple):
 
     terms: tuple[int, ...]
     is_exact: bool
+    wide_fields: tuple[tuple[str, str], ...] = ()
+    """With the term `WIDE`: the fields to look up in the index of such contexts, as `(name, text)`.
+    All must match."""
 
 
 class ListFilter:
@@ -62,7 +65,7 @@ class ListFilter:
         if self._request.ancestor and not meta.ancestry.may_descend_from(*self._request.ancestor):
             return False
         wanted, user = self._request.metadata, self._request.user
-        present = msgspec.json.decode(meta.metadata) if wanted or user else {}
+        present = msgspec.json.decode(meta.shown_metadata) if wanted or user else {}
         if user and role_of(present, user) not in ("owner", "member"):
             return False
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
@@ -85,7 +88,9 @@ class ListFilter:
         lookups ignore status and id prefix, so the caller must check those."""
         states = [terms.problem_term(f"turn {state}") for state in self._request.turn]
         searches = self._searches_without_turn()
-        narrow = [Search((*each.terms, at), each.is_exact) for each in searches for at in states]
+        narrow = [
+            search._replace(terms=(*search.terms, state)) for search in searches for state in states
+        ]
         return narrow or searches
 
     def _searches_without_turn(self) -> list[Search]:
@@ -105,12 +110,13 @@ class ListFilter:
             else:  # "1.0" finds that text, and the number 1, but not the text "1"
                 spellings = [[terms.field_term(name, each)] for each in (text, number)]
                 is_exact = False
+        wide = [tuple(request.metadata.items())]
         if user := request.user:
+            wide = [((OWNER, user), *wide[0]), ((MEMBER + user, "true"), *wide[0])]
             roles = terms.field_term(OWNER, user), terms.field_term(MEMBER + user, "true")
             spellings, is_exact = [[*each, role] for each in spellings for role in roles], False
         narrow = [Search((*spelling, *fields), is_exact) for spelling in spellings]
-        # The metadata of a context with very many fields is not indexed, so it may always match.
-        return [*narrow, Search((terms.WIDE,), False)]
+        return [*narrow, *[Search((terms.WIDE,), False, wanted) for wanted in wide]]
 
 
 def position(order: ListOrder, context_id: str, meta: ContextMeta) -> Position:

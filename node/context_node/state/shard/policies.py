@@ -8,7 +8,6 @@ Policies are stored cluster-wide, and shards keep copies. Each change increments
 number, its *generation*, so that a shard never replaces its copy with an older one.
 """
 
-import re
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import sha256
@@ -22,11 +21,9 @@ from context_node.state.api.errors import (
     InvalidPolicy,
     PolicyDeleted,
     PolicyNotFound,
-    TooLarge,
     Unprocessable,
 )
-from context_node.state.api.patched_metadata import merged
-from context_node.state.api.requests import FOLLOW_POLICY, FORKED_AT_SEQ, FORKED_FROM
+from context_node.state.api.requests import FOLLOW_POLICY
 from context_node.state.api.searches import Recall
 from context_node.state.records import record_encoder
 from context_node.state.shard.commands import (
@@ -34,10 +31,8 @@ from context_node.state.shard.commands import (
     PolicyRecord,
     PolicySpec,
     PutConfig,
-    Rules,
 )
 from context_node.state.shard.context import Config, ContextMeta, Sources
-from context_node.state.shard.members import MEMBER
 from context_node.state.shard.preamble_changes import not_counted
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
@@ -46,14 +41,7 @@ from context_windows.compaction.strategies import (
     STRATEGY_NAMES,
     parse_strategy,
 )
-from context_windows.messages.parts import encode_json
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes
-
-OWNER_FIELDS = re.compile(
-    rf"(?i)(adk_)?user|(user|owner|customer|resource)_?id|{FORKED_FROM}|{FORKED_AT_SEQ}|{MEMBER}.*"
-)
-"""The fields of metadata by which an erasure finds a context, as clients and imports name them.
-They leave only if a request sets them to null."""
 
 
 @dataclass(slots=True, eq=False)
@@ -472,42 +460,6 @@ def _checked(config: Config, policies: dict[str, Policy]) -> Config:
             field="target_ratio",
         )
     return config
-
-
-def changed_metadata(old: bytes, command: PutConfig) -> bytes:
-    """Return a context's metadata after applying `command`.
-
-    `command.metadata`, if given, replaces `old`, except for the `OWNER_FIELDS` that it lacks. Then
-    `command.default_metadata` fills in any missing fields. Raises `TooLarge` if these additions
-    push the result over the size limit.
-    """
-    metadata = old if command.metadata is None else command.metadata
-    if command.default_metadata is None and command.metadata is None:
-        return metadata
-    present = msgspec.json.decode(metadata)
-    defaults = msgspec.json.decode(command.default_metadata or b"{}")
-    before = msgspec.json.decode(old)
-    defaults |= {name: value for name, value in before.items() if OWNER_FIELDS.fullmatch(name)}
-    missing = {name: value for name, value in defaults.items() if name not in present}
-    return checked_metadata(encode_json(present | missing), command.rules) if missing else metadata
-
-
-def checked_metadata(metadata: bytes, rules: Rules) -> bytes:
-    """Return `metadata`, or raise `TooLarge` if it exceeds the size limit."""
-    if len(metadata) > rules.metadata_bytes_max:
-        raise TooLarge(
-            f"metadata would be {len(metadata)} bytes; at most {rules.metadata_bytes_max} are"
-            " allowed.",
-            field="metadata",
-            bytes=len(metadata),
-        )
-    return metadata
-
-
-def merge_patch(target: bytes, patch: bytes) -> bytes:
-    """Apply a JSON merge patch (RFC 7396) to the JSON object `target`, and return the result as
-    compact JSON."""
-    return encode_json(merged(msgspec.json.decode(target), msgspec.json.decode(patch)))
 
 
 def _advice(name: str) -> str:

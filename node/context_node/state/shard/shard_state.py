@@ -16,7 +16,15 @@ from msgspec.structs import replace
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, IdempotencyConflict, Unavailable
 from context_node.state.api.results import CommandResult
-from context_node.state.shard.audit import ERASE_MESSAGE, PURGE, Actor, AuditEvent, subject_hash
+from context_node.state.shard.audit import (
+    ERASE_MEMBER,
+    ERASE_MESSAGE,
+    PURGE,
+    Actor,
+    AuditEvent,
+    member_hash,
+    subject_hash,
+)
 from context_node.state.shard.changes import Changes, Found
 from context_node.state.shard.cluster_state import ClusterState
 from context_node.state.shard.commands import (
@@ -86,7 +94,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     kind: str
     context_id: str
     first_seq: int = 0
-    """The seq of the first message that this event reports as appended, updated or erased."""
+    """The seq of the first message that this event reports as appended or updated."""
     bodies: Sequence[bytes] = ()
     """The JSON of each message that this event reports as appended or updated."""
     compacted: bool = False
@@ -107,6 +115,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     is_quote_cleanup: bool = False
     """Whether this event reports that text recalled from another chat was removed from the window,
     for example because the original was erased. The text must then be wiped from disk too."""
+    erased_seqs: Sequence[int] = ()
 
 
 CommandOutcome = tuple[CommandResult, Event | None]
@@ -469,7 +478,9 @@ class ShardState:
         chats of one user. The caller must also check that the context and the group have the same
         tenant."""
         settings = recall_for(meta.config.policy, self.policies)
-        return settings is not None and settings.scope == scope.key and scope.has(meta.metadata)
+        return (
+            settings is not None and settings.scope == scope.key and scope.has(meta.shown_metadata)
+        )
 
     def leave_scope(self, context: Context) -> bool:
         """Remove recalled text from a window if the context may no longer read the chats that the
@@ -634,6 +645,20 @@ class ShardState:
             incarnation=meta.incarnation,
             created_at_ms=meta.created_at_ms,
             reached_ms=self.reached_ms,
+        )
+        self.changes.audit.append((event, context.id))
+
+    def record_member_erasure(self, context: Context, actor: Actor, user: str) -> None:
+        """As `record_erasure`, for a member of the context."""
+        event = AuditEvent(
+            self.clock_ms,
+            ERASE_MEMBER,
+            actor,
+            member_hash(context.id, user),
+            incarnation=context.meta.incarnation,
+            created_at_ms=context.meta.created_at_ms,
+            reached_ms=self.reached_ms,
+            revision=context.meta.revision,
         )
         self.changes.audit.append((event, context.id))
 

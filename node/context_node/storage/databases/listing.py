@@ -8,14 +8,16 @@ changes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from context_node.state.api.views import Totals
 from context_node.state.shard.context import STATUSES
-from context_node.state.shard.index_terms import EVERY, indexed_prefixes, prefix_term
-from context_node.state.shard.list_filter import ListFilter, Position
+from context_node.state.shard.index_terms import EVERY, WIDE, indexed_prefixes, prefix_term
+from context_node.state.shard.list_filter import ListFilter, Position, Search
+from context_node.storage import wide_fields
 
 SORTED_MAX: Final = 256
 """A threshold for planning queries that list contexts. If fewer contexts than this match a filter,
@@ -74,7 +76,7 @@ class Listings:
         self._query = query
 
     def streams(
-        self, wanted: ListFilter, terms: Sequence[int], after: Position | None, batch: int
+        self, wanted: ListFilter, search: Search, after: Position | None, batch: int
     ) -> list[Iterator[Position]]:
         """Find the contexts that match a filter, and return them as sorted iterators for the caller
         to merge.
@@ -84,11 +86,14 @@ class Listings:
 
         Args:
             wanted: The id prefix, statuses and sort order.
-            terms: Hashes of further conditions, such as `user=42`. All must match.
+            search: Further conditions, such as `user=42`.
             after: Where the previous page ended, if there was one.
             batch: How many rows each iterator fetches in its first query.
         """
-        if wanted.order == "-last_message_at":
+        terms = search.terms
+        if search.wide_fields:
+            scans = self._by_wide_fields(wanted, search)
+        elif wanted.order == "-last_message_at":
             found = [self._by_message(wanted, terms, one, after, batch) for one in wanted.statuses]
             scans = [scan for scan in found if scan is not None]
         else:
@@ -100,6 +105,27 @@ class Listings:
         return {
             term for (term,) in self._query(_PRESENT, (msgspec.json.encode([*terms]).decode(),))
         }
+
+    def _by_wide_fields(self, wanted: ListFilter, search: Search) -> list[_Scan]:
+        """Sort the few contexts that have one of the fields, or else go through all wide ones."""
+        keys = [wide_fields.key(name, text) for name, text in search.wide_fields]
+        counts = [self._query(wide_fields.COUNT, (*key, SORTED_MAX))[0][0] for key in keys]
+        if not (fewest := min(counts)):
+            return []
+        if fewest < SORTED_MAX:
+            rarest = keys.pop(counts.index(fewest))
+            scan = _context_scan(wanted.statuses, search.terms)
+            scans = [_Scan(wide_fields.CONTEXTS, scan.conditions, [*rarest, *scan.values])]
+        else:
+            has_row = wanted.order == "-updated_at"
+            scans = [
+                _term_scan(WIDE, status, search.terms, has_row=has_row)
+                for status in wanted.statuses
+            ]
+        conditions, values = [wide_fields.HAS_FIELD] * len(keys), [*chain(*keys)]
+        return [
+            _Scan(scan.source, scan.conditions + conditions, scan.values + values) for scan in scans
+        ]
 
     def _by_message(
         self,

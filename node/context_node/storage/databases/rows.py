@@ -270,7 +270,7 @@ def context_row(
         context_id,
         meta.status,
         *times,
-        meta.metadata.decode(),
+        meta.shown_metadata.decode(),
         record,
         *sizes,
         *listed,
@@ -308,7 +308,7 @@ def _add_loaded(rows: StateChanges, loaded: LoadedBatch) -> None:
     if (end := batch.end) is None or meta is None:
         return
     own = decode_preamble(end.preamble) if end.preamble else NO_PREAMBLE
-    terms = index_terms(end.id, meta.metadata, flags(meta))
+    terms = index_terms(end.id, meta.shown_metadata, flags(meta))
     rows.contexts.append(context_row(ordinal, end.id, meta, end.record, own, terms))
     if end.preamble:
         rows.preambles.append((ordinal, end.preamble))

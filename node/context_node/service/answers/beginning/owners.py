@@ -47,5 +47,5 @@ def _sender(ref: ContextRef, request: Begin, user: str) -> str | None:
         return None
     if not _key(ref, request).matches(ref.context.key):
         return None
-    role = role_of(msgspec.json.decode(ref.meta.metadata or b"{}"), user)
+    role = role_of(msgspec.json.decode(ref.meta.shown_metadata), user)
     return {"owner": "", "member": user}.get(role or "")

@@ -4,8 +4,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-import msgspec
-
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.content.messages import Stored
 from context_node.service.lookups import require_context
@@ -15,7 +13,7 @@ from context_node.state.apply.checks import check_active, check_version, conflic
 from context_node.state.apply.switches import all_pins
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.context import ACTIVE, Context, ContextMeta
-from context_node.state.shard.members import MEMBER, member_fields
+from context_node.state.shard.members import names_members
 from context_node.state.shard.turns import Trial, Turn
 from context_node.state.window.stored_items import info_decoder
 
@@ -96,9 +94,7 @@ class ContextRef:
     @property
     def has_members(self) -> bool:
         """Whether it has or has had any."""
-        if not self.exists or MEMBER.encode() not in self.meta.metadata:  # Every write asks this.
-            return False
-        return bool(member_fields(msgspec.json.decode(self.meta.metadata)))
+        return self.exists and (bool(self.meta.members) or names_members(self.meta.metadata))
 
     def is_run_by(self, token: str) -> bool:
         """Whether a turn is running, and was begun with this token."""

@@ -328,8 +328,11 @@ class LiveAnswers:
             return
         live.offer = None
         is_patched = event.kind == "metadata" and _UNFINISHED not in event.metadata
-        if is_patched or event.kind == "message_erased":
+        if is_patched:
             live.drafts.pop(event.first_seq, None)
+        elif event.kind == "message_erased":
+            for seq in event.erased_seqs:
+                live.drafts.pop(seq, None)
         elif event.kind in ("purged", "tombstoned"):
             live.drafts.clear()
         self._note_change(live)

@@ -1,0 +1,42 @@
+"""Writes the record of a context's members."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from context_node.state.shard.context import ContextMeta
+from context_node.state.shard.members import (
+    MEMBER,
+    encode_members,
+    names_members,
+    split_members,
+)
+from context_node.state.shard.sharing import OPT_OUT_KEY
+from context_windows.messages.parts import encode_json
+
+
+def store_members(
+    meta: ContextMeta, fields: Mapping[str, Any], members: Mapping[str, bool]
+) -> None:
+    """Store the two parts that `split_members` returns."""
+    meta.metadata, meta.members = encode_json(fields), encode_members(members)
+
+
+def store_shown_metadata(meta: ContextMeta, shown: bytes) -> None:
+    """Store the metadata that readers see, with its members in their own record."""
+    if names_members(shown):
+        store_members(meta, *split_members(shown))
+    else:
+        meta.metadata, meta.members = shown, b""
+
+
+def known_users(meta: ContextMeta) -> list[str]:
+    """Return the present and the former members."""
+    _, members = split_members(meta.shown_metadata)
+    return [name.removeprefix(MEMBER) for name in members]
+
+
+def erase_member(meta: ContextMeta, user: str) -> None:
+    fields, members = split_members(meta.shown_metadata)
+    members.pop(MEMBER + user, None)
+    # What the others have repeated must not begin to feed their other chats.
+    store_members(meta, fields | {OPT_OUT_KEY: False}, members)
