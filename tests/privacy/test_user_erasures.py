@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from context_node.cli import privacy as erase_command
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
+from context_node.http.handlers import appends
 from context_node.service.privacy import selections
 from context_node.service.transfer import backups
 from support.api.fork_calls import holders
@@ -119,6 +120,23 @@ async def test_a_member_who_is_erased_in_a_deleted_chat_stays_out(move: Move) ->
         view = await one.ask("PUT", "/contexts/chat", {})
         assert "bob" not in str(view) and not await opens_for_bob(one)
         assert await holders(one) == set()
+
+
+async def test_an_append_that_was_checked_before_the_erasure_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_upload = appends.read_upload
+
+    async def slow_upload(*arguments: object) -> object:
+        await one.ask("POST", "/erasures", BOB)
+        return await read_upload(*arguments)
+
+    async with served(tmp_path) as one:
+        await team_chat(one)
+        monkeypatch.setattr(appends, "read_upload", slow_upload)
+        body = {"message": {"role": "user", "content": "A late swordfish"}}
+        response = await one.api.call("POST", "/v1/contexts/chat/messages?user=bob", body)
+        assert response.status == 404 and await holders(one) == set()
 
 
 async def test_a_member_is_erased_on_a_full_disk(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ async def as_user(call: Call, context_id: str, append: Append) -> Append:
     # Otherwise a user could erase any message, by erasing one of their own that claims to copy it.
     messages = [without_records(each) for each in messages]
     # The check has found the context. If it is gone by now, it must stay so.
-    return msgspec.structs.replace(append, messages=messages, create=False)
+    return msgspec.structs.replace(append, messages=messages, create=False, member=user)
 
 
 async def require_own(call: Call, context_id: str, name: MessageName) -> None:

@@ -44,6 +44,7 @@ from context_node.service.windows.window_reads import WindowReads
 from context_node.state.api.context_keys import ContextKey, was_purged
 from context_node.state.api.errors import (
     ApiError,
+    ContextNotFound,
     InvalidRequest,
     MessageNotFound,
     OutcomeUnknown,
@@ -70,6 +71,7 @@ from context_node.state.shard.commands import (
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.guessed_budgets import higher_guess
 from context_node.state.shard.list_filter import holds_graph_messages
+from context_node.state.shard.members import role_of
 from context_node.state.shard.policies import first_config, strategy_for
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
@@ -661,12 +663,22 @@ def _may_name_parent(request: Append, context: Context | None) -> bool:
 
 
 async def require_life(replica: Replica, context_id: str, request: Append) -> None:
-    """Raise `ContextNotFound` if the request is for a context that was purged."""
+    """Raise `ContextNotFound` if the request is for a context that was purged, or of a member who
+    has been removed since its check. An erasure would not find that member's message."""
     key = ContextKey(context_id, request.incarnation)
     if key.is_bound and replica.find(key) is None:
         await replica.read_barrier()  # A new leader may not have applied its creation yet.
         if replica.find(key) is None:
             raise was_purged(context_id)
+    if request.member and not _has_member(replica.find(key), request.member):
+        await replica.read_barrier()
+        if not _has_member(replica.find(key), request.member):
+            raise ContextNotFound("There is no such chat.", id=context_id)
+
+
+def _has_member(context: Context | None, user: str) -> bool:
+    metadata = {} if context is None else msgspec.json.decode(context.meta.shown_metadata)
+    return role_of(metadata, user) in ("owner", "member")
 
 
 def _key_use(request: Append, prepared_messages: Sequence[PreparedMessage]) -> KeyUse | None:

@@ -66,6 +66,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """The tenant and API key to which the messages' token usage is attributed."""
     incarnation: int | None = None
     """Append only to this life of the context."""
+    member: str = ""
+    """Append only while this user is a member."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):
