@@ -32,6 +32,8 @@ from processes import OUR_COMMAND, node_server
 from versions import set_up
 
 STRANGERS, MEMBERS, OWN_CHATS, LISTS = 2_000, 40, 20, 100
+SAVED_S = 35
+"""A node saves a changed chat within this time. Until then, each list checks it in memory."""
 WORDS = Path(__file__).resolve().parents[2].joinpath("README.md").read_text("utf-8").split()
 
 
@@ -78,7 +80,7 @@ def compare_lists(command: Path) -> str:
                 new_chat(http, *[("bob", ["ann"]), ("ann", ["bob"])][number % 2])
         for _ in range(STRANGERS):
             new_chat(crowded, "eve", [uuid4().hex for _ in range(MEMBERS)])
-        time.sleep(5)  # Until then, the newest chats are only in memory.
+        time.sleep(SAVED_S)
         times = [(time_list(crowded), time_list(alone)) for _ in range(LISTS)]
     return as_ratio(times)
 

@@ -258,11 +258,11 @@ async def test_h4_two_requests_with_one_key_make_one_fork_of_many_slices(
     await node.stop()
 
 
-async def test_metadata_without_room_for_the_source_is_refused(tmp_path: Path) -> None:
+async def test_full_metadata_has_room_for_the_source_but_for_nothing_else(tmp_path: Path) -> None:
     async with served(tmp_path, shards=1) as one:
         await one.chat("chat", "Hello", metadata={"note": "x" * 16_370})
 
-        refused = await one.api.call("POST", "/v1/contexts/chat/fork", {})
+        refused = await one.api.call("POST", "/v1/contexts/chat/fork", {"metadata": {"more": 1}})
+        await one.fork("chat", id="fork")
 
-        assert refused.status == 413 and b"smaller metadata" in refused.body
-        assert await one.ids() == {"chat"}
+        assert refused.status == 413 and await one.ids() == {"chat", "fork"}

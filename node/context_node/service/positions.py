@@ -11,7 +11,7 @@ from itertools import groupby, repeat
 from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import pause
 from context_node.state.api.requests import ListContexts
-from context_node.state.shard.context import ContextMeta, read_meta
+from context_node.state.shard.context import Context, ContextMeta, read_meta
 from context_node.state.shard.list_filter import ListFilter, Position, Search, position
 
 READS_PER_SLICE = 32
@@ -84,12 +84,19 @@ def _scan(
     """
     changes, streams = replica.machine.changes, list[Iterable[tuple[Position, bool]]]()
     changed = {*changes.contexts, *changes.purged_ids}
-    for search in wanted.searches():
+    searches = wanted.searches()
+    has_terms = any(search.terms for search in searches)
+    unsaved = [
+        (context, context.index_terms() if has_terms else frozenset[int]())
+        for context in changes.contexts.values()
+        if context.id.startswith(wanted.prefix)
+    ]
+    for search in searches:
         for stored in replica.store.listings.streams(wanted, search, after, count):
             unchanged = (one for one in stored if one[1] not in changed)
             streams.append(zip(unchanged, repeat(search.is_exact)))
-        if changes.contexts:
-            pending = nsmallest(count, _pending(replica, wanted, search, after))
+        if unsaved:
+            pending = nsmallest(count, _pending(unsaved, wanted, search, after))
             streams.append(zip(pending, repeat(True)))
     reads = 0
     for (one, is_sure), _ in groupby(merge(*streams)):
@@ -110,20 +117,21 @@ def _matches(replica: Replica, wanted: ListFilter, context_id: str) -> bool:
 
 
 def _pending(
-    replica: Replica, wanted: ListFilter, search: Search, after: Position | None
+    unsaved: Iterable[tuple[Context, frozenset[int]]],
+    wanted: ListFilter,
+    search: Search,
+    after: Position | None,
 ) -> Iterator[Position]:
     """Find the contexts that match a listing's filter but have unsaved changes, so that a database
-    query could miss them.
+    query could miss them. `unsaved` has those with the filter's prefix, each with its index terms.
 
     Yields `(sort value, context id)` in no particular order. `after` is where the listing's
     previous page ended.
     """
-    terms, prefix = frozenset(search.terms), wanted.prefix
-    for context_id, context in replica.machine.changes.contexts.items():
-        if (terms and not terms <= context.index_terms()) or not context_id.startswith(prefix):
-            continue
-        meta = context.meta
-        if wanted.skips(context_id):
+    terms = frozenset(search.terms)
+    for context, own_terms in unsaved:
+        context_id, meta = context.id, context.meta
+        if not terms <= own_terms or wanted.skips(context_id):
             continue
         if meta.status in wanted.statuses if search.is_exact else wanted.matches(context_id, meta):
             found = position(wanted.order, context_id, meta)

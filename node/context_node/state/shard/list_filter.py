@@ -13,6 +13,7 @@ from context_node.state.shard import index_terms as terms
 from context_node.state.shard.context import STATUSES, ContextMeta, problems, root_flag
 from context_node.state.shard.members import MEMBER, OWNER, role_of
 from context_node.state.shard.sharing import is_profile
+from context_windows.messages.parts import encode_json
 
 CHECKPOINTS_SIGN = "~langgraph:"
 """A substring of a context id which shows that the context is not a chat, but holds LangGraph
@@ -52,6 +53,7 @@ class ListFilter:
             number for number, name in enumerate(STATUSES) if request.status in (name, "any")
         ]
         self._request = request
+        self._user_json = encode_json(request.user or "")[1:-1]
 
     def matches(self, context_id: str, meta: ContextMeta) -> bool:
         """Return whether a context meets all of the list request's filters, such as those on
@@ -65,7 +67,10 @@ class ListFilter:
         if self._request.ancestor and not meta.ancestry.may_descend_from(*self._request.ancestor):
             return False
         wanted, user = self._request.metadata, self._request.user
-        present = msgspec.json.decode(meta.shown_metadata) if wanted or user else {}
+        shown = meta.shown_metadata
+        if self._user_json not in shown:  # This spares the large chats of strangers their decoding.
+            return False
+        present = msgspec.json.decode(shown) if wanted or user else {}
         if user and role_of(present, user) not in ("owner", "member"):
             return False
         return all(name in present and _equals(present[name], wanted[name]) for name in wanted)
