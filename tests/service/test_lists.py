@@ -271,6 +271,10 @@ def test_s2_a_page_with_much_metadata_ends_early_and_the_next_continues(tmp_path
     run(check())
 
 
+ALIKE = "x" * 64
+"""The index of wide contexts cannot tell texts apart that begin with this, so a list reads each."""
+
+
 def test_s1_a_list_reads_few_contexts_with_many_fields_in_one_turn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -284,11 +288,13 @@ def test_s1_a_list_reads_few_contexts_with_many_fields_in_one_turn(
         nonlocal turn
         node = await life(tmp_path, shards=1).start()
         for number in range(100):
-            metadata = WIDE | {"user": number % 33}
+            metadata = WIDE | {"user": f"{ALIKE}{number % 33}"}
             await node.service.writes.put_context(f"{number:02}", PutContext(metadata=metadata))
         await node.flush_all()
         monkeypatch.setattr(positions, "stored_meta", counted)
-        listing = asyncio.create_task(list_ids(node.service, order="id", metadata={"user": "32"}))
+        listing = asyncio.create_task(
+            list_ids(node.service, order="id", metadata={"user": f"{ALIKE}32"})
+        )
         while not listing.done():
             await asyncio.sleep(0)
             turn += 1
@@ -307,8 +313,8 @@ def test_h5_writes_between_two_slices_neither_hide_a_match_nor_add_another_users
 ) -> None:
     async def check() -> None:
         node = await life(tmp_path, shards=1, maintenance=BY_HAND).start()
-        service, mine = node.service, {"user": "ana"}
-        others = [(f"other-{number}", WIDE | {"user": "bob"}) for number in range(40)]
+        service, mine = node.service, {"user": f"{ALIKE}ana"}
+        others = [(f"other-{number}", WIDE | {"user": f"{ALIKE}bob"}) for number in range(40)]
         for name, metadata in [("written", WIDE | mine), *others, ("given-away", mine)]:
             await service.writes.put_context(name, PutContext(metadata=metadata))
             await append(service, name, "A zebra.")
