@@ -6,16 +6,22 @@ would block deleting a cluster while the operator is down. Watches can stop sile
 (nolar/kopf#787, #957, #996, #1145, #1276), so clusters are also reconciled on a timer.
 """
 
-from collections.abc import Iterator
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from itertools import count
 from typing import Any
 
+import aiohttp
 import kopf
 
 from context_node.base.backoff import Backoff
 from context_operator.manager import Manager
 from context_operator.resources import names
 from context_operator.resources.spec import GROUP, VERSION
+
+logger = logging.getLogger("contextstore.operator")
 
 WATCH_S = 120
 """How long a Kubernetes watch stays open before it is restarted. A watch can stop delivering events
@@ -35,6 +41,40 @@ class _EndlessPauses:
         return map(RETRIES.pause_s, count())
 
 
+class _Credentials:
+    """A middleware that adds the token to kopf's requests, and repeats those that get 401.
+
+    That status may mean that the token was rotated. But an API server that cannot reach its
+    authenticator refuses a good token too. kopf would never use that token again, and would end.
+    """
+
+    def __init__(self, read: Callable[[], kopf.ConnectionInfo | None]) -> None:
+        self._read = read
+        self._headers = self._read_headers()
+
+    async def __call__(
+        self, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+    ) -> aiohttp.ClientResponse:
+        """The request's own timeout ends the attempts, and kopf then makes the request again."""
+        pauses = iter(_EndlessPauses())
+        while True:
+            request.headers.update(self._headers)
+            response = await send(request)
+            if response.status != HTTPStatus.UNAUTHORIZED:
+                return response
+            response.release()
+            logger.warning(
+                "the API server has refused the operator's credentials; reading them again",
+                extra={"event": "login_repeated"},
+            )
+            await asyncio.sleep(next(pauses))
+            self._headers = self._read_headers()
+
+    def _read_headers(self) -> dict[str, str]:
+        info = self._read()
+        return info.as_http_headers() if info else {}
+
+
 def build_registry(manager: Manager) -> kopf.OperatorRegistry:
     """Register the kopf handlers that trigger a cluster's reconcile when its StatefulSet or one of
     its custom resources changes."""
@@ -42,9 +82,21 @@ def build_registry(manager: Manager) -> kopf.OperatorRegistry:
     ours = {"app.kubernetes.io/managed-by": names.MANAGER}
 
     @kopf.on.login(registry=registry)
-    def login(**arguments: Any) -> kopf.ConnectionInfo | None:
-        return kopf.login_with_service_account(**arguments) or kopf.login_with_kubeconfig(
-            **arguments
+    async def login(**arguments: Any) -> kopf.AiohttpSession | None:
+        def read() -> kopf.ConnectionInfo | None:
+            info = kopf.login_with_service_account(**arguments)
+            return info or kopf.login_with_kubeconfig(**arguments)
+
+        if (info := read()) is None:
+            return None
+        session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, ssl=info.as_ssl_context()),
+            proxy=info.proxy_url,
+            trust_env=info.trust_env,
+            middlewares=[_Credentials(read)],
+        )
+        return kopf.AiohttpSession(
+            server=info.server, default_namespace=info.default_namespace, aiohttp_session=session
         )
 
     @kopf.on.event(GROUP, VERSION, "contextclusters", registry=registry)

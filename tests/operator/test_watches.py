@@ -52,6 +52,8 @@ class ApiServer:
         self.events: asyncio.Queue[str] = asyncio.Queue()
         """The names of new clusters in `apps`, which only its watch reports."""
         self.paths: set[str] = set()
+        self.stray_refusals = 0
+        """How many of the next watches of clusters in `apps` are refused for their token."""
 
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         path = request.path
@@ -60,6 +62,11 @@ class ApiServer:
             self.refusals += path.endswith("/statefulsets")  # Only kopf lists these.
             status = {"kind": "Status", "code": self._status, "message": "refused"}
             return web.json_response(status, status=self._status)
+        if request.headers.get("Authorization") != "Bearer token":
+            return web.json_response({"kind": "Status", "code": 401}, status=401)
+        if "watch" in request.query and path.endswith("/contextclusters") and self.stray_refusals:
+            self.stray_refusals -= 1
+            return web.json_response({"kind": "Status", "code": 401}, status=401)
         if "watch" in request.query:
             return await self._watch(request)
         if (found := self._document(path)) is not None:
@@ -160,6 +167,21 @@ def test_the_other_namespaces_go_on_while_one_is_refused(tmp_path: Path) -> None
 
     asyncio.run(check())
     assert "clusters of gone cannot be listed" in (tmp_path / "log").read_text()
+
+
+def test_the_watches_go_on_after_a_good_token_was_refused(tmp_path: Path) -> None:
+    server = ApiServer(403)
+    server.stray_refusals = 2
+
+    async def check() -> None:
+        async with running_operator(server, tmp_path, "") as process:
+            server.events.put_nowait("new")
+            read = "/apis/contextstore.dev/v1alpha1/namespaces/apps/contextclusters/new"
+            await until(lambda: read in server.paths, "a reconcile of the new cluster", 60)
+            assert (server.stray_refusals, process.returncode) == (0, None)
+
+    asyncio.run(check())
+    assert "login_repeated" in (tmp_path / "log").read_text()
 
 
 def test_the_operator_exits_if_kopf_has_failed_and_does_not_end(tmp_path: Path) -> None:
