@@ -62,6 +62,19 @@ OLDER = {
 }
 """Sizes of hosted models that litellm no longer lists for their makers, or never did."""
 
+LARGE_HOSTS = {
+    *("azure_ai", "cerebras", "cloudflare", "deepinfra", "fireworks_ai", "groq", "nebius", "oci"),
+    *("sambanova", "together_ai", "vertex_ai"),
+}
+"""Apps call these without litellm too, and then leave its prefix out of a model's name."""
+
+UNSTATED_TOKENS = 4_096
+"""litellm has this size for many models whose real one it lacks."""
+
+AMPLE_TOKENS = 128_000
+"""A name that several hosts use gets the smallest size only from this one on. Below it, the users
+of the other hosts would lose more than a refusal costs."""
+
 OF_OLLAMA = {"codestral", "deepseek-coder", "devstral", "mistral-small"}
 """Without a tag, these are also Ollama's names for smaller models."""
 
@@ -148,12 +161,29 @@ def media(table: dict[str, dict[str, Any]]) -> dict[str, list[str]]:
     return more
 
 
+def by_hosts_own_names(table: dict[str, dict[str, Any]]) -> dict[str, tuple[int, int]]:
+    """The sizes at large hosts, by the names that their own APIs take. A maker's name is left out,
+    because most apps that use it call the maker."""
+    offers: dict[str, dict[str, tuple[int, int]]] = defaultdict(dict)
+    for full_name, size in listed(table).items():
+        host = table[full_name].get("litellm_provider", "")
+        offers[full_name.removeprefix(f"{host}/").lower()][host] = size
+    found, makers = {}, sizes(table)
+    for name, by_host in offers.items():
+        least = min((size for host, size in by_host.items() if host in LARGE_HOSTS), default=None)
+        if least is None or least[0] == UNSTATED_TOKENS or name in makers or name in OF_OLLAMA:
+            continue
+        if least[0] >= AMPLE_TOKENS or least[0] == max(by_host.values())[0]:
+            found[name] = least
+    return found
+
+
 def smaller_at_hosts(
     table: dict[str, dict[str, Any]], ours: dict[str, Any]
 ) -> dict[str, tuple[int, int]]:
     """The sizes of the names whose budget would be too large without a line of their own."""
     found, tables = {}, catalog.Tables(catalog.read_tables().families, ours | {"hosts": {}})
-    for name, size in sorted(listed(table).items()):
+    for name, size in sorted((by_hosts_own_names(table) | listed(table)).items()):
         budget = catalog.build_profile(name, tables).window_tokens_max or Defaults().token_budget
         if budget > size[0]:
             print(f"{name}: {size[0]:,} tokens, not {budget:,}")
