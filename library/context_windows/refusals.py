@@ -6,12 +6,16 @@ from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
 _TOO_LONG = re.compile(
-    r"(?:prompt|input|request|messages)s? (?:is |are )?too (?:long|large)|too many tokens"
-    r"|context[ _]?(?:length|size|window)[ _]?exceeded|tokens_limit_reached"
-    r"|exceed\w{0,40}.{0,40}(?:context(?! deadline| cancel)|token limit)"
-    r"|maximum (?:context|prompt|model) length|(?:greater|longer) than.{0,20} context length"
-    r"|context window (?:exceeds|is full)|token count.{0,20} exceeds|reduce the length"
-    r"|prompt exceeds max",
+    r"(?:prompt|input|request|messages|conversation)s? (?:\(\d+ tokens\) )?(?:is |are )?too"
+    r" (?:long|large)|too many (?:input |total )?(?:tokens|messages)"
+    r"|(?:context[ _]?(?:length|size|window)|token[ _]limit|input tokens)[ _]?exceeded"
+    r"|tokens_limit_reached|exceed\w{0,40}.{0,40}(?:context(?! deadline| cancel)|token limit)"
+    r"|(?:(?:input|prompt) (?:length|size|tokens)|token count).{0,30} exceed"
+    r"|maximum (?:context|prompt|model) length|(?:great|long|larg)er than.{0,20} context"
+    r"|context window (?:exceeds|is full)|reduce the length|prompt exceeds max"
+    r"|(?:input|prompt).{0,30}(?:\+| and| plus) .?max_\w{0,12}tokens"
+    r"|more than max tokens allowed|range of input length|prompt ?超长"
+    r"|'(?:messages|input)': array too long",
     re.IGNORECASE,
 )
 _LIMIT = re.compile(
@@ -21,13 +25,25 @@ _LIMIT = re.compile(
     r"|tokens \+ `?max_new_tokens`? must be <=|inputs`? must have less than"  # TGI
     r"|Range of input length should be \[1,"  # DashScope
     r"|Max size:(?= \d+ tokens)"  # GitHub Models
+    r"|token count of \d+ exceeds the limit of"  # GitHub Copilot
+    r"|tokens\) exceeds the maximum allowed length \("  # SGLang
+    r"|maximum (?:allowed )?input length(?: of)?"  # DeepInfra, OpenRouter
+    r"|too large for model with(?= \d+ maximum context)"  # Mistral
+    r"|configured (?:context size is|limit of)(?= \d+ tokens)"
     r") ?(\d{1,9})"
 )
 _PROMPT = re.compile(
-    r"(\d{1,9}) (?:in the messages|input tokens|of text input)"
-    r"|(?:input token count (?:\(|is )|Given: |context limit: )(\d{1,9})"
-    r"|(?:resulted in|too long:|request \(|input \(|request contains) ?(\d{1,9}) tokens"
+    r"(\d{1,9}) (?:in the messages|in your prompt|input tokens|of text input|tokens from the input)"
+    r"|(?:input token count (?:\(|is )|Given: |context limit: |[Ii]nput length \(?|count of )"
+    r"(\d{1,9})"
+    r"|(?:resulted in|too long:|request \(|input \(|(?:request|Prompt) (?:contains|has)) ?"
+    r"(\d{1,9}) tokens"
 )
+_ANSWER = re.compile(
+    r"(\d{1,9}) (?:(?:tokens )?(?:in|for) the (?:completion|output)|output tokens|`max_new_tokens)"
+    r"|(?:context limit: \d+ \+ |tokens'? is too large: )(\d{1,9})"
+)
+_THOUSANDS = re.compile(r"(?<=\d),(?=\d{3}\b)")
 _ABOVE_RATE = re.compile(r"Request too large.{0,300}?Limit:? (\d{1,9}), Requested:? (\d{1,9})")
 """OpenAI's 429 and Groq's 413 for one request that is larger than a whole minute's allowance."""
 _RATE = re.compile(r"rate.limit|throttl|please wait|quota|too many requests", re.IGNORECASE)
@@ -42,9 +58,14 @@ _PARAMETER = re.compile(
     re.IGNORECASE,
 )
 _CONTENT_FIELDS = "messages", "input", "prompt", "contents", "url", "image", "file"
+_LISTS = "messages", "input"
+_NO_FIELD = "", "None", "null"
+"""Older releases of LiteLLM write a missing value as text."""
 _FILTERED = re.compile(
     r"moderat|flagged|filtered|content.(?:filter|policy|management)|usage polic|invalid_prompt"
-    r"|inappropriate content|data_?inspection|content exists risk",
+    r"|inappropriate content|data_?inspection|content exists risk|content blocked"
+    r"|violat.{0,40}(?:policy|guardrail)|blocked by.{0,40}guardrail"
+    r"|guardrail.{0,40}(?:interven|block|violat)",
     re.IGNORECASE,
 )
 _FILTER_REASON = re.compile(
@@ -54,6 +75,24 @@ _FILTER_REASON = re.compile(
 )
 """The finish reasons with which a provider ends a response for its content."""
 _FILE = re.compile(r"image|\bfile|\burl|download|\bpdf|document\b|audio|video", re.IGNORECASE)
+_MEDIUM = (
+    r"(?<![\w/-])(?:image|picture|file(?! or directory)|pdf|document|audio|video|upload|attachment"
+    r"|vision|multi-?modal)(?:s|_url|_id|_uri)?(?![\w/-])"
+)
+"""A word for a file, unless it is a part of a path or of a model's name."""
+_NOT_TAKEN = (
+    r"(?:(?:\bnot|n't|\bno|\bonly)\b.{0,30}\b(?:support|accept|enabled)|unsupported|\bnot an? "
+    r"|unknown variant|at most 0|missing data required)"
+)
+_NOT_THERE = (
+    r"(?:not (?:be )?found|not exist|no such|no longer|expired|deleted|missing"
+    r"|(?:cannot|could not|unable to|failed to) (?:be )?"
+    r"(?:find|fetch|download|load|access|retriev))"
+)
+_UNSUPPORTED_FILE, _MISSING_FILE = (
+    re.compile(f"{_MEDIUM}.{{0,80}}{fault}|{fault}.{{0,40}}{_MEDIUM}", re.IGNORECASE)
+    for fault in (_NOT_TAKEN, _NOT_THERE)
+)
 _EXPIRED_FILE = re.compile(r"permission to access the File ([\w-]+)")
 """Gemini's 403 for an upload, which it keeps for two days."""
 _TIMEOUT = re.compile(r"time[d ]{0,2}out", re.IGNORECASE)
@@ -63,11 +102,18 @@ _STATED_STATUS = re.compile(
     r"(?:^(?:\w*Error: )?|(?:status[ _]?(?:code)?|error code|HTTP)\W{1,4})([45]\d\d)\b",
     re.IGNORECASE,
 )
-_INVALID = re.compile(r"invalid_(?:request|prompt|argument)|image_|_image", re.IGNORECASE)
-"""The codes of errors that would have the status 400 outside a stream."""
+_STATUSES_OF_CODES = {
+    400: re.compile(
+        r"invalid_(?:request|prompt|argument)|image_|_image|validationException", re.IGNORECASE
+    ),
+    404: re.compile(r"not_found_error|resourceNotFoundException", re.IGNORECASE),
+    429: re.compile(r"throttlingException", re.IGNORECASE),
+}
+"""The status that an error with such a code would have outside a stream."""
+_BOTO_CODE = re.compile(r"An error occurred \((\w+)\)")
 _QUOTED_PARAM = re.compile(r"""["']param["']: ?["']([^"']+)""")
-_MODEL_NAME = re.compile(r"model_name: \S+")
-"""Pydantic AI puts this before each error."""
+_PREFACE = re.compile(r"model_name: \S+|The model returned the following errors")
+"""Pydantic AI and Bedrock put these before each error."""
 
 TEXT_CHARS_MAX = 2_000
 """The maximum number of characters read from a model server's error message. Some servers include
@@ -83,6 +129,10 @@ class TooLong(NamedTuple):
 
     limit: int | None
     prompt_tokens: int | None
+    answer_tokens: int | None = None
+    """The request's ceiling for the answer, which must fit into the limit too."""
+    is_total: bool = False
+    """Whether `prompt_tokens` may include such a ceiling, as in a limit on tokens per minute."""
 
 
 class Reading(NamedTuple):
@@ -99,6 +149,18 @@ class Reading(NamedTuple):
     @property
     def is_timeout(self) -> bool:
         return bool(_TIMEOUT.search(_LINK.sub("", self.text)))
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the model takes no such file, wherever that comes from."""
+        return self.reason == "file" and bool(_UNSUPPORTED_FILE.search(_LINK.sub("", self.text)))
+
+    @property
+    def may_be_size(self) -> bool:
+        """Whether the request may have been too large, although the error has no known words for
+        that. Such an error may well mention pictures or documents."""
+        is_vague = self.reason == "file" and not _blames_file(_LINK.sub("", self.text))
+        return self.status in (400, 422) and (self.reason == "unknown" or is_vague)
 
     def names(self, link: str) -> bool:
         """Whether the error is about the file with this URL or id."""
@@ -152,14 +214,16 @@ class _Error(NamedTuple):
                 return int(stated)
         if found := _STATED_STATUS.search(self.text):
             return int(found[1])
-        return 400 if _INVALID.search(_codes(self.fields)) else 200
+        codes = " ".join([_codes(self.fields), *_BOTO_CODE.findall(self.text)])
+        implied = (status for status, code in _STATUSES_OF_CODES.items() if code.search(codes))
+        return next(implied, 200)
 
     @property
     def is_about_messages(self) -> bool:
         """False if it names another parameter."""
         quoted = _QUOTED_PARAM.search(self.text)
         param = self.fields.get("param") or (quoted and quoted[1])
-        return not isinstance(param, str) or param.startswith(_CONTENT_FIELDS)
+        return not isinstance(param, str) or param in _NO_FIELD or param.startswith(_CONTENT_FIELDS)
 
 
 def _decoded(text: str) -> Any:
@@ -181,7 +245,7 @@ def _parsed(body: Any) -> _Error:
     raw = metadata.get("raw") if isinstance(metadata, dict) else fields.get("responseBody")
     if raw:
         text = f"{text} {raw}"[:TEXT_CHARS_MAX]
-    words = _MODEL_NAME.sub("", _LINK.sub("", text))
+    words = _THOUSANDS.sub("", _PREFACE.sub("", _LINK.sub("", text)))
     return _Error(fields, text, f"{words} {_codes(fields)}")
 
 
@@ -192,16 +256,23 @@ def _codes(fields: dict[str, Any]) -> str:
 def _sizes(status: int, error: _Error) -> TooLong | None:
     fields, words = error.fields, error.words
     if above := _ABOVE_RATE.search(words):
-        return TooLong(int(above[1]), int(above[2]))
+        return TooLong(int(above[1]), int(above[2]), is_total=True)
     if status == 429 or _RATE.search(words):  # Waiting helps, even if there are too many tokens.
         return None
-    limit, prompt = _LIMIT.search(words), _PROMPT.search(words)
-    if not limit and not _TOO_LONG.search(words):
+    limit = _number(_LIMIT, words)
+    is_too_many = fields.get("code") == "array_above_max_length" and fields.get("param") in _LISTS
+    if not (limit or is_too_many or _TOO_LONG.search(words)):
         return None
     return TooLong(
-        _count(fields.get("n_ctx")) or (int(limit[1]) if limit else None),
-        _count(fields.get("n_prompt_tokens")) or (int(max(prompt.groups(""))) if prompt else None),
+        _count(fields.get("n_ctx")) or limit,
+        _count(fields.get("n_prompt_tokens")) or _number(_PROMPT, words),
+        _number(_ANSWER, words),
     )
+
+
+def _number(pattern: re.Pattern[str], words: str) -> int | None:
+    found = pattern.search(words)
+    return int(max(found.groups(""))) if found else None
 
 
 def _other_reason(status: int, error: _Error) -> Reason | None:
@@ -220,9 +291,17 @@ def _other_reason(status: int, error: _Error) -> Reason | None:
     is_about_parameter = not error.is_about_messages or _PARAMETER.search(error.words)
     if status in (200, 400, 403, 422) and _FILTERED.search(error.words):
         return None if is_about_parameter else "filter"
-    if status not in (400, 422) or is_about_parameter:
+    if status in (200, 401, 402, 407, 429) or is_about_parameter:
+        return None
+    if _blames_file(error.words):  # Servers use any status for this, even 404 and 500.
+        return "file"
+    if status not in (400, 422):
         return None
     return "file" if _FILE.search(error.words) else "unknown"
+
+
+def _blames_file(words: str) -> bool:
+    return bool(_MISSING_FILE.search(words) or _UNSUPPORTED_FILE.search(words))
 
 
 def _count(value: object) -> int | None:

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from context_windows.refusals import read_refusal, too_long
+from context_windows.refusals import TooLong, read_refusal, too_long
 
 CLAUDE = "prompt is too long: 5000 tokens > 4000 maximum"
 WINDOW = "Your input exceeds the context window of this model."
@@ -20,6 +20,9 @@ GROQ = (
     "Request too large for model `m` on tokens per minute (TPM): Limit 4000, Requested 5000, please"
     " reduce your message size. Upgrade at https://console.groq.com/settings/billing"
 )
+BEDROCK = "An error occurred (validationException) when calling the ConverseStream operation: "
+NOVA = "The model returned the following errors: Number of input tokens exceeds maximum length."
+ARRAY = "array too long. Expected an array with maximum length 2048, but got one with length 2050."
 EXPIRED = "You do not have permission to access the File abc123 or it may not exist."
 
 
@@ -52,12 +55,133 @@ def read(status: int, body: Any) -> Any:
         (400, error(f"{CLAUDE}. See https://host.example/billing/rate-limits"), 4000, 5000),
         (200, f"status_code: 400, model_name: m, body: {error(CLAUDE)}", 4000, 5000),
         (200, f"429 {GROQ}", 4000, 5000),
+        (200, BEDROCK + "Input is too long for requested model.", None, None),
+        (200, BEDROCK + NOVA, None, None),
+        (
+            400,
+            "Input length (5000 tokens) exceeds the maximum allowed length (4000 tokens).",
+            4000,
+            5000,
+        ),
+        (400, "Requested input length 5000 exceeds maximum input length 4000", 4000, 5000),
+        (
+            400,
+            "Input length 5000 exceeds the maximum allowed input length of 4000 tokens.",
+            4000,
+            5000,
+        ),
+        (400, "prompt token count of 5000 exceeds the limit of 4000", 4000, 5000),
+        (
+            400,
+            "Prompt has 5,000 tokens, but the configured context size is 4,000 tokens",
+            4000,
+            5000,
+        ),
+        (
+            400,
+            "Prompt contains 5000 tokens, too large for model with 4000 maximum context length",
+            4000,
+            5000,
+        ),
+        (400, "Input prompt (5000 tokens) is too long and exceeds limit of 4000", None, None),
+        (400, "input (5000 tokens) is larger than the max context size (4000 tokens)", 4000, 5000),
+        (400, "tokens in request more than max tokens allowed", None, None),
+        (400, error("Token limit exceeded"), None, None),
+        (400, error(f"Invalid 'input': {ARRAY}", param="input"), None, None),
+        (400, error("Too many.", code="array_above_max_length", param="messages"), None, None),
     ],
 )
 def test_an_error_about_tokens(status: int, body: Any, limit: Any, prompt_tokens: Any) -> None:
     reading = read(status, body)
 
-    assert (reading.reason, reading.sizes) == ("tokens", (limit, prompt_tokens))
+    assert (reading.reason, reading.sizes[:2]) == ("tokens", (limit, prompt_tokens))
+
+
+VLLM = "This model's maximum context length is 4000 tokens"
+
+
+@pytest.mark.parametrize(
+    ("message", "prompt_tokens"),
+    [
+        (
+            f"{VLLM}. However, you requested 4500 tokens (1500 in the messages, 3000 in the "
+            "completion).",
+            1500,
+        ),
+        (
+            f"{VLLM}. However, you requested 3000 output tokens and your prompt contains at "
+            "least 1001 input tokens.",
+            1001,
+        ),
+        (
+            f"'max_tokens' or 'max_completion_tokens' is too large: 3000. {VLLM} and your "
+            "request has 1500 input tokens.",
+            1500,
+        ),
+        (
+            f"{VLLM}. However, you requested about 4500 tokens (1500 of text input, 3000 in "
+            "the output).",
+            1500,
+        ),
+        (
+            "Requested token count exceeds the model's maximum context length of 4000 tokens."
+            " You requested a total of 4500 tokens: 1500 tokens from the input messages and "
+            "3000 tokens for the completion.",
+            1500,
+        ),
+        (
+            TGI + "tokens + `max_new_tokens` must be <= 4000. Given: 1500 `inputs` tokens and 3000 "
+            "`max_new_tokens`",
+            1500,
+        ),
+        ("input length and `max_tokens` exceed context limit: 1500 + 3000 > 4000", 1500),
+    ],
+)
+def test_an_error_that_states_the_ceiling_for_the_answer(message: str, prompt_tokens: int) -> None:
+    assert read(400, error(message)).sizes == TooLong(4000, prompt_tokens, 3000)
+
+
+@pytest.mark.parametrize(
+    ("status", "message"),
+    [
+        (404, "No endpoints found that support image input"),
+        (500, "image input is not supported - hint: you may need to provide the mmproj"),
+        (500, "this model is missing data required for image input"),
+        (400, "Invalid content type. image_url is only supported by certain models."),
+        (400, "messages[1]: unknown variant `image_url`, expected `text`"),
+        (400, "Qwen/Qwen3-8B is not a multimodal model"),
+        (400, "At most 0 image(s) may be provided in one request."),
+        (400, f"{BEDROCK}This model doesn't support documents."),
+        (415, "Unsupported file type."),
+        (
+            200,
+            "Error code: 404 - {'error': {'message': 'No endpoints found that support file "
+            "input'}}",
+        ),
+    ],
+)
+def test_an_error_about_a_kind_of_file_that_the_model_does_not_take(
+    status: int, message: str
+) -> None:
+    reading = read(status, message)
+
+    assert (reading.reason, reading.is_unsupported, reading.may_be_size) == ("file", True, False)
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "may_be_size"),
+    [
+        (400, error("We do not like this."), True),
+        (422, error("Too much text and too many documents."), True),
+        (400, error("Unable to download the file."), False),
+        (400, error("Your prompt was flagged."), False),
+        (200, {"finish_reason": "OTHER"}, False),
+    ],
+)
+def test_only_an_error_without_a_clear_cause_may_be_about_the_size(
+    status: int, body: Any, may_be_size: bool
+) -> None:
+    assert read(status, body).may_be_size is may_be_size
 
 
 @pytest.mark.parametrize(
@@ -83,6 +207,19 @@ def test_an_error_about_tokens(status: int, body: Any, limit: Any, prompt_tokens
         ("file", 400, error("Error while downloading https://shop.example/billing/quota.png.")),
         ("file", 200, "status_code: 400, model_name: m, body: The file was not found."),
         ("file", 400, routed("Unable to download the file.")),
+        ("file", 404, error("File not found: file_011CNha8", type="not_found_error")),
+        ("file", 200, error("File not found: file_011CNha8", type="not_found_error")),
+        ("file", 404, error("Files [file-abc] were not found", param="input")),
+        ("file", 200, f"{BEDROCK}The model returned the following errors: File not found."),
+        ("file", 500, error("Failed to load image from the given address.")),
+        ("filter", 400, error("{'error': 'Violated guardrail policy'}", type="None", param="None")),
+        ("unknown", 400, error("Not with us.", type="None", param="None", code="400")),
+        ("unknown", 200, BEDROCK + "We do not like this."),
+        (
+            "unknown",
+            400,
+            error(f"Invalid 'messages[3].content': {ARRAY}", param="messages[3].content"),
+        ),
         ("unknown", 200, {"finish_reason": "OTHER"}),
         ("unknown", 400, "Client error '400 Bad Request' for url 'https://host.example/v1'"),
         ("unknown", 400, error("Bad request. See the documentation.")),
@@ -117,6 +254,18 @@ def test_an_error_about_a_message(reason: str, status: int, body: Any) -> None:
         (400, error("Unknown parameter: 'moderation'.")),
         (200, {"finish_reason": "model_context_window_exceeded"}),
         (200, {"finish_reason": "MALFORMED_FUNCTION_CALL"}),
+        (400, error(f"Invalid 'tools': {ARRAY}", code="array_above_max_length", param="tools")),
+        (404, error("The model `gpt-image-9` does not exist.")),
+        (404, error("model: claude-vision", type="not_found_error")),
+        (404, error("No endpoints found for maker/image-model.")),
+        (404, "The requested URL was not found on this server."),
+        (500, error("No such file or directory: /models/a.gguf")),
+        (503, error("Input is too long for the queue.")),
+        (401, error("This token does not support image input.")),
+        (403, error("This API key cannot access the file.")),
+        (429, error("Images are not supported at this rate.")),
+        (200, "An error occurred (throttlingException) when calling it: Too many tokens."),
+        (200, "An error occurred (internalServerException) when calling it: Try again."),
     ],
 )
 def test_an_error_that_other_messages_would_not_mend(status: int, body: Any) -> None:

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from context_node.service.answers.refusals import refusals
+from context_node.state.shard import learned_limits
 from context_node.state.shard.commands import encode_command
 from support.nodes.in_process import served
 from support.requests.scripts import call, question
@@ -13,7 +13,7 @@ WINDOW = {"format": "openai"}
 
 
 async def test_a_lower_budget_rises_again_at_a_later_question(tmp_path, monkeypatch):
-    monkeypatch.setattr(refusals, "LEARNED_MS", 0)
+    monkeypatch.setattr(learned_limits, "LEARNED_MS", 0)
     refusal = {"status": 400, "body": "prompt is too long: 5000 tokens > 4000 maximum"}
     old = [{"role": role, "content": "word " * 500} for role in ("user", "assistant") * 5]
 

@@ -6,6 +6,7 @@ import pytest
 
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.refusals import remedies
+from context_node.service.answers.refusals.remedies import Failures
 from context_node.service.answers.refusals.suspects import NOTE, NOTE_OF_CALLS, Suspects
 from context_node.service.answers.shared.intents import Output
 from context_node.state.api.turns import Refusal
@@ -63,12 +64,36 @@ def test_a_trial_has_helped_once_the_model_says_something_unrefused(
         (TooLong(8_000, None), 6_000, 0, 3_600),
         (TooLong(None, None), 10_000, 9_000, 9_500),
         (TooLong(None, None), 10_000, 9_500, None),
+        (TooLong(32_000, 13_000, 20_000), 13_000, 0, 10_800),
+        (TooLong(32_000, 40_000, 1_000), 40_000, 0, 24_000),
+        (TooLong(32_000, 5_000, 31_900), 5_000, 0, None),
+        (TooLong(30_000, 44_000, is_total=True), 40_000, 0, 20_454),
+        (TooLong(8_000, 10_000, is_total=True), 5_000, 0, 2_700),
+        (TooLong(8_000, 12_689, is_total=True), 4_689, 0, None),
     ],
 )
 def test_the_budget_after_a_window_was_too_large(
     stated: TooLong, used_tokens: int, fixed_tokens: int, budget: int | None
 ) -> None:
     assert remedies.lower_budget(stated, used_tokens, fixed_tokens) == budget
+
+
+@pytest.mark.parametrize(
+    ("failures", "used_tokens", "budget"),
+    [
+        (Failures(1), 100_000, 50_000),
+        (Failures(2), 100_000, 7_000),
+        (Failures(2, accepted_tokens=99_000), 100_000, 50_000),
+        (Failures(2, accepted_tokens=20_000), 100_000, 18_000),
+        (Failures(3, accepted_tokens=99_000), 100_000, 2_500),
+        (Failures(1), 4_000, 2_500),
+        (Failures(3), 2_600, None),
+    ],
+)
+def test_the_budget_after_an_error_without_a_cause(
+    failures: Failures, used_tokens: int, budget: int | None
+) -> None:
+    assert remedies.much_lower_budget(failures, used_tokens, fixed_tokens=1_000) == budget
 
 
 def test_a_user_is_told_to_try_again_only_if_that_may_help() -> None:
@@ -217,6 +242,25 @@ def test_neither_an_inline_file_nor_a_link_of_the_model_is_a_suspect_for_a_dead_
     inline = upload(1, "data:image/png;base64,AAAA"), said(2, turn="q1")
     linked = upload(3, ONE), said(4, text(), {"type": "image", "url": TWO}, turn="q3")
     assert trials(suspects("file", *inline, *linked)) == [([3], [3])]
+
+
+def test_every_file_is_a_suspect_if_the_model_takes_none_and_a_result_goes_with_its_call() -> None:
+    picture = {"type": "image", "source": {"type": "base64", "data": "AAAA"}}
+    name = {"turn": "q5"}
+    result = stored(7, "tool", {**result_part("a"), "output": [picture]}, marks=name)
+    earlier = [upload(1, "data:image/png;base64,AAAA"), said(2, turn="q1"), *answered(3)]
+    earlier += [asked(5), said(6, call_part("a"), **name), result, said(8, **name)]
+
+    found = suspects("file", *earlier, error="This model does not support images.")
+
+    assert trials(found) == [([1, 6, 7], [])]
+
+
+def test_an_error_of_the_server_hides_nothing_at_once() -> None:
+    reading = Reading(500, "file", None, f"Failed to load image {ONE}")
+    earlier = upload(1, ONE), failure(2, 1, "file")
+
+    assert trials(Suspects.among(reading, earlier, (), 1_000)) == [([1], [])]
 
 
 def test_a_request_that_is_too_large_without_an_earlier_upload_counts_against_its_own() -> None:

@@ -1136,7 +1136,7 @@ export interface components {
             sources?: Record<string, unknown>[];
             /** @description After a write with `refusal`: the window has changed, so call the model again. */
             ask_again?: boolean;
-            /** @description The context's lower budget for this model, after a refusal of the window's size. */
+            /** @description The context's lower budget for this model, after a refusal of the window's size. 0 if a lower budget has not helped, and is taken back. */
             token_budget?: number;
             /** @description The earlier messages that are hidden now, because the model has answered without them. */
             hidden?: number[];

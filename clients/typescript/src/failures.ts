@@ -112,7 +112,7 @@ export function refusalIn(error: any): Refusal | undefined {
   for (const each of [error?.lastError, error, error?.cause]) {
     const event = eventIn(each);
     const status = event ? 200 : (statusOf(each) ?? 0);
-    if (!event && (status < 400 || status >= 500)) continue;
+    if (!event && (status < 400 || status >= 600)) continue;
     const body = event ?? each.responseBody ?? JSON.stringify(each.error) ?? `${each.message}`;
     const { messages, input, contents } = each.requestBodyValues ?? {};
     const last = JSON.stringify((messages ?? input ?? contents)?.at?.(-1) ?? "");

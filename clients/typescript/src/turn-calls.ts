@@ -206,7 +206,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   }
 
   private noteRemedies({ token_budget, hidden }: Step): void {
-    if (token_budget) this.remedies.tokenBudget = token_budget;
+    if (token_budget !== undefined) this.remedies.tokenBudget = token_budget || undefined;
     if (hidden) this.remedies.hidden = hidden;
     const remedy = hidden ? `Messages ${hidden} are hidden` : `The budget is now ${token_budget}`;
     if (token_budget || hidden)

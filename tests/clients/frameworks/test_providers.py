@@ -84,8 +84,11 @@ def framed(format: str, event: Json) -> bytes:
         label = f"event: {event['type']}\n" if format == "anthropic" else ""
         return f"{label}data: {json.dumps(event)}\n\n".encode()
     ((kind, body),) = event.items()
-    headers = b"\x0b:event-type\x07" + struct.pack(">H", len(kind)) + kind.encode()
-    headers += b"\x0d:message-type\x07\x00\x05event"
+    sort = "exception" if kind.endswith("Exception") else "event"
+    headers = b"".join(
+        bytes([len(name)]) + name.encode() + struct.pack(">BH", 7, len(value)) + value.encode()
+        for name, value in {f":{sort}-type": kind, ":message-type": sort}.items()
+    )
     data = json.dumps(body).encode()
     prelude = struct.pack(">II", 16 + len(headers) + len(data), len(headers))
     frame = prelude + struct.pack(">I", zlib.crc32(prelude)) + headers + data
@@ -432,6 +435,29 @@ def test_the_raw_streams_of_gemini_and_bedrock_are_refused_with_advice(model: Mo
         answer = model.chat.respond(question, ask, format=format).result()
 
         assert "text of each chunk instead, and then the whole response" in str(answer.error)
+
+
+@pytest.mark.parametrize(
+    ("kind", "message", "ending"),
+    [
+        ("validationException", "Input is too long for requested model.", "completed"),
+        ("validationException", "Number of input tokens exceeds maximum length.", "completed"),
+        ("throttlingException", "Too many tokens, try again later.", "failed"),
+    ],
+)
+def test_an_error_inside_bedrocks_stream_is_a_refusal(
+    model: Model, kind: str, message: str, ending: str
+) -> None:
+    """The first is in aws-samples/bedrock-chat#95."""
+    model.chat.append(
+        *[{"role": role, "content": "word " * 500} for role in ("user", "assistant") * 4]
+    )
+    said = {"contentBlockDelta": {"contentBlockIndex": 0, "delta": {"text": "At noon."}}}
+    whole = [said, {"messageStop": {"stopReason": "end_turn"}}]
+
+    answer = model.answer("bedrock", [{kind: {"message": message}}], whole)
+
+    assert (answer.ending, bool(answer.token_budget)) == (ending, ending == "completed")
 
 
 def test_bedrock_streams_with_tools_and_reasoning(model: Model) -> None:

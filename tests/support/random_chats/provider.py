@@ -62,7 +62,11 @@ class Provider:
         writer.refusals += asks_again
         require(writer.refusals <= 2, "REFUSAL", f"{about} asks a fourth time")
         is_lowered = "token_budget" in told
-        require(refusal is TOO_LARGE or not is_lowered, "REFUSAL", f"{about} has a lower budget")
+        # A window that is refused in unknown words may be too large, unless it is small.
+        may_be_large = refusal is TOO_LARGE or (
+            refusal is UNKNOWN and window["used_tokens"] > TOKENS_MAX
+        )
+        require(may_be_large or not is_lowered, "REFUSAL", f"{about} has a lower budget")
         require(refusal not in OUTAGES or not asks_again, "REFUSAL", f"{about} asks again")
         words = words_in_window(window)
         is_first = writer.question not in windows.tried and not writer.refusals - asks_again

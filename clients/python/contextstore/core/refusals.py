@@ -33,7 +33,7 @@ def refusal_by(reasons: Sequence[str]) -> JsonObject | None:
 def refusal_in(error: object) -> JsonObject | None:
     """Return the status and the body with which a request was refused, if it was."""
     for each in causes(error):
-        if isinstance(status := _status(each), int) and (400 <= status < 500 or status == 200):
+        if isinstance(status := _status(each), int) and (400 <= status < 600 or status == 200):
             return {"status": status, "body": _body(each)[:BODY_CHARS_MAX]}
     return None
 
@@ -44,8 +44,9 @@ def _status(error: Any) -> object:
     if isinstance(error, BrokenStream) or type(error).__name__ == "APIError":  # OpenAI's
         return 200 if _details(error) else None  # It was an event of the stream.
     response = getattr(error, "response", None)
-    if isinstance(response, dict):  # Boto
-        return response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+    if isinstance(response, dict):  # Boto, whose error for an event of its stream has no status
+        in_stream = 200 if "Error" in response else None
+        return response.get("ResponseMetadata", {}).get("HTTPStatusCode", in_stream)
     status = getattr(error, "status_code", None) or getattr(response, "status_code", None)
     return status or getattr(error, "code", None)  # Google's SDK calls it so.
 

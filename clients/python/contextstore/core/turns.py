@@ -527,6 +527,8 @@ class TurnCalls:
             self.token_budget = budget
             text = "The provider has refused a window as too large. The budget of %s is now %d."
             logger.warning(text, self.path, budget)
+        elif budget == 0:  # It has not helped.
+            self.token_budget = None
         if hidden := response.get("hidden"):
             self.hidden += tuple(hidden)
             logger.warning("The provider refuses the messages %s of %s.", hidden, self.path)

@@ -453,7 +453,7 @@ async def _respond(
         query=turn.query if turn.query is not None and call.may_read else UNSET,
         passages=UNSET if turn.passages is None else len(turn.passages),
         ask_again=turn.asks_again or UNSET,
-        token_budget=turn.token_budget or UNSET,
+        token_budget=0 if turn.is_budget_restored else turn.token_budget or UNSET,
         hidden=[*turn.hidden] or UNSET,
         withdrawn=turn.withdrawal or UNSET,
         repaired=is_repaired or UNSET,

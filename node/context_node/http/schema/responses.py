@@ -174,7 +174,8 @@ class TurnResponse(msgspec.Struct, frozen=True):
     ask_again: Literal[True] | UnsetType = UNSET
     """After a write with `refusal`: the window has changed, so call the model again."""
     token_budget: Count | UnsetType = UNSET
-    """The context's lower budget for this model, after a refusal of the window's size."""
+    """The context's lower budget for this model, after a refusal of the window's size. 0 if a lower
+    budget has not helped, and is taken back."""
     hidden: list[Seq] | UnsetType = UNSET
     """The earlier messages that are hidden now, because the model has answered without them."""
     withdrawn: str | UnsetType = UNSET

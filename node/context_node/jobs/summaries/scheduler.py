@@ -35,6 +35,7 @@ from context_node.state.shard.context import (
     messages_budget,
     read_meta,
 )
+from context_node.state.shard.learned_limits import has_trial
 from context_node.state.shard.ledger import Charge, NoteUsage
 from context_node.state.shard.policies import strategy_for
 from context_node.state.shard.shard_state import Event
@@ -232,6 +233,9 @@ class DueContexts:
 
 
 # --- runs ----------------------------------------------------------------------------------------
+
+TRIAL_PAUSE_MS = 5_000
+"""How long a summary waits at a time while a lower budget is on trial after a refusal."""
 
 AGAIN_MS = 1_000
 """Milliseconds before the scheduler looks at a queued context again if its summary could not be
@@ -480,6 +484,9 @@ class Scheduler:
         next_ms = next_run_ms(run, compactor.runs_per_hour)
         if next_ms > now_ms:
             due.at_ms = next_ms
+        elif has_trial(context.meta.config, now_ms):
+            # A summary would stay even if the lower budget is taken back.
+            due.at_ms = now_ms + TRIAL_PAUSE_MS
         elif pause := pause_ms(compactor, bool(run and run.error)):
             due.at_ms = now_ms + pause
         else:

@@ -33,7 +33,7 @@ Terms:
 - The *ending* says how a turn has ended, such as `completed` or `stopped`.
 - An *orphan* is a turn that has lost its worker. In a *takeover*, another worker goes on with it.
 - A *refusal* is a provider's error in place of a response. A *trial* is a window without the
-  earlier messages that are suspected of causing it.
+  earlier messages that are suspected of causing it, or with a lower budget.
 - A *withdrawal* takes an answer off all pages and out of the window, and may *reject* its question.
 - *Passages* are texts that the app has found for one question.
 

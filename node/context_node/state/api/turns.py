@@ -260,6 +260,8 @@ class TurnResult(msgspec.Struct, frozen=True):
     """After a refusal: whether the window has changed, so that the model may take it now."""
     token_budget: int = 0
     """The model's new budget, if a refusal has lowered it."""
+    is_budget_restored: bool = False
+    """Whether a lower budget was taken back, because it has not helped."""
     hidden: tuple[int, ...] = ()
     """The earlier messages that this write has hidden, because they were why it was refused."""
     started: tuple[str, ...] = ()

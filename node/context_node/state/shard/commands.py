@@ -13,7 +13,7 @@ node can be downgraded until then. CONTRIBUTING.md has the steps.
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -352,16 +352,24 @@ class AppendMessages(ContextWrite, frozen=True, tag="append/1"):
     before revision 6 know no guessed budget, so it has no effect under them."""
     is_detour: bool = False
     """Whether it belongs to the detour that the context is on. Set from feature level 7 on."""
+    served_budget: int | None = None
+    """The model's new `LearnedLimit` of the kind `served`, or 0 to forget it. Set from feature
+    level 7 on."""
+
+
+LimitKind = Literal["limit", "trial", "lifted", "served"]
 
 
 class LearnedLimit(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The largest budget for a model, since its provider has refused a window as too large."""
+    """The largest budget for a model, as its provider's refusals or responses have shown it."""
 
     model: str
     """The name by which the app calls it."""
     token_budget: int
     until_ms: int
     """When the next question may try the whole budget again, in Unix milliseconds."""
+    kind: LimitKind = "limit"
+    """See `learned_limits.py`. The other kinds are set from feature level 7 on."""
 
 
 class PutConfig(ContextWrite, frozen=True, tag="put/1"):
@@ -904,9 +912,13 @@ _GROWN_FIELDS: Final[Mapping[type, Mapping[str, Callable[[Any], bytes]]]] = {
         "parent": record_encoder(NewHead),
         "recall": record_encoder(Candidates),
     },
-    PutConfig: {"defaults": record_encoder(Defaults), "head": record_encoder(NewHead)},
     NoteCall: {"event": record_encoder(AuditEvent)},
     RestoreEvents: {"events": record_encoder(list[AuditEvent])},
+    PutConfig: {
+        "defaults": record_encoder(Defaults),
+        "head": record_encoder(NewHead),
+        "learned": record_encoder(list[LearnedLimit]),
+    },
     SwitchBranch: {"head": record_encoder(NewHead)},
     PutPolicyCommand: {"record": record_encoder(PolicyRecord)},
     CopyPolicy: {"record": record_encoder(PolicyRecord)},
@@ -922,7 +934,7 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 _ADDED_FIELDS: Final[Mapping[type, int]] = {
     PutConfig: 6,
-    AppendMessages: 3,
+    AppendMessages: 4,
     DeletePolicyCommand: 1,
     EraseMessage: 2,
     Tombstone: 2,

@@ -33,6 +33,7 @@ from context_node.state.shard.commands import (
     PutConfig,
 )
 from context_node.state.shard.context import Config, ContextMeta, Sources
+from context_node.state.shard.learned_limits import budgets_by_kind
 from context_node.state.shard.preamble_changes import not_counted
 from context_windows.compaction.compactors import COMPACTORS
 from context_windows.compaction.plan import Strategy, derived_trigger
@@ -246,16 +247,17 @@ def with_policy(config: Config, policies: dict[str, Policy]) -> Config:
     if budget is None and record is not None and record.token_budget is not None:
         # One policy serves many models, so its budget may exceed what this model accepts.
         budget = min(record.token_budget, sources.token_limit or record.token_budget)
-    for limit in sources.learned:
-        if limit.model == (config.alias or config.model):
-            budget = min(limit.token_budget, budget or sources.default_budget)
+    learned = budgets_by_kind(config)
+    default_budget = learned.get("served", sources.default_budget)
+    if limit := learned.get("trial") or learned.get("limit"):
+        budget = min(limit, budget or default_budget)
     derived = derived_trigger(strategy_for(config.policy, policies))
     trigger, target = _ratios(sources, record, derived)
     if target is not None and target >= (trigger or derived):
         target = None  # The policy has lowered its trigger below the context's own target.
     return replace(
         config,
-        token_budget=budget or sources.default_budget,
+        token_budget=budget or default_budget,
         has_own_budget=budget is not None,
         trigger_ratio=trigger,
         target_ratio=target,

@@ -1,8 +1,11 @@
 """Changes a turn's window after its model's provider has refused it, so that the chat goes on.
 
-- A window that is too large lowers the context's budget for that model, for an hour.
+- A window that is too large gets a lower budget (`budgets.py`).
 - Otherwise the turn may try a window without the earlier messages that are suspect. Those that are
   proven are hidden once the model has answered without them.
+- If an error in unknown words survives that trial, the turn tries a much lower budget.
+
+A writer that cannot ask its model again leaves the next of these steps to the next turn.
 
 Hold the context's lock, and decide again after `Stale`.
 """
@@ -14,9 +17,10 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.service.answers.content.messages import has_content
-from context_node.service.answers.entries import requests
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals import remedies
+from context_node.service.answers.refusals.budgets import NEWEST_MAX, Budgets
+from context_node.service.answers.refusals.deadlines import READ_S, WRITE_S, optional
 from context_node.service.answers.refusals.suspects import Suspects
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Output
@@ -25,8 +29,6 @@ from context_node.service.contexts.settings import ContextSettings
 from context_node.state.api.requests import Append
 from context_node.state.api.turns import TurnResult
 from context_node.state.apply.switches import all_pins
-from context_node.state.shard.commands import LearnedLimit
-from context_node.state.shard.context import ACTIVE, extra_tokens
 from context_node.state.shard.turns import Trial
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.refusals import Reading, Reason
@@ -38,11 +40,9 @@ logger = logging.getLogger("contextstore.service")
 REPEATS_MAX = 2
 """How often a turn's model is asked again."""
 
-NEWEST_MAX = 16
-"""How many messages before a question are searched for an answer that was refused."""
-
-LEARNED_MS, LEARNED_MAX = 3_600_000, 4
-"""How long a lowered budget lasts, and for how many models a context has one."""
+GUESSES_MAX = 3
+"""After more failed answers in a row, no guessed budget waits for the next question. The cause is
+then not the size, and may be gone by the time of that question."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,74 +54,134 @@ class Refusals:
     async def remedy(self, ref: ContextRef, refusal: Reading) -> TurnResult:
         """Prepare another window for the running turn, if that may help."""
         result = TurnResult("running")
-        if ref.turn.refusals >= REPEATS_MAX:
+        if ref.turn.refusals >= REPEATS_MAX or refusal.reason is None:
             return result
-        suspects = await self._suspects(ref, refusal)
-        trial = suspects and suspects.next_trial(ref.trial)
-        budget = 0 if trial else await self._lower_budget(ref, refusal)
-        if not (trial or budget):
+        step: Trial | int | None = None
+        async with optional(ref.id, READ_S):
+            step = await self._next_step(ref, refusal)
+        trial, budget = ref.turn.trial, 0
+        if isinstance(step, Trial):
+            trial = step
+        elif not (step and (budget := await self._try_budget(ref, step))):
             return result
-        turn = replace(ref.turn, refusals=ref.turn.refusals + 1, trial=trial or ref.turn.trial)
-        await self.log.change(ref, turn)
+        elif trial is not None and refusal.sizes is None:
+            trial = replace(trial, hides=())  # The size may be all that makes the difference.
+        await self.log.change(ref, replace(ref.turn, refusals=ref.turn.refusals + 1, trial=trial))
         return replace(result, asks_again=True, token_budget=budget)
 
     async def note_output(self, ref: ContextRef, output: Output) -> TurnResult | None:
-        """Confirm the turn's trial if its model has spoken. Returns the writer's news."""
-        if ref.turn.trial is None or not remedies.has_spoken(output, self.log.draft_so_far(ref)):
+        """Confirm the turn's trials if its model has spoken. Returns the writer's news."""
+        budgets = self._budgets(ref)
+        if ref.turn.trial is None and not budgets.is_on_trial:
             return None
-        return TurnResult("running", hidden=await self._confirm_trial(ref))
+        if not remedies.has_spoken(output, self.log.draft_so_far(ref)):
+            return None
+        hidden: tuple[int, ...] = ()
+        async with optional(ref.id, WRITE_S):
+            if budgets.is_on_trial:
+                await budgets.keep()
+            hidden = await self._confirm_trial(ref)
+        return TurnResult("running", hidden=hidden)
 
     async def note_last_output(self, ref: ContextRef, output: Output) -> TurnResult | None:
         """As `note_output`, for a write that ends the turn. After a refusal, only the next question
         can gain from a lower budget."""
+        if news := await self.note_output(ref, output):
+            return news
+        budget = None
         if (refusal := remedies.refusal_in(output)) and refusal.reason is not None:
-            return TurnResult("failed", token_budget=await self._lower_budget(ref, refusal))
-        return await self.note_output(ref, output)
+            async with optional(ref.id, READ_S):
+                budget = await self._budget_for_next_turn(ref, refusal)
+        if budget:
+            return TurnResult("failed", token_budget=await self._try_budget(ref, budget))
+        if (budgets := self._budgets(ref)).is_on_trial:
+            async with optional(ref.id, WRITE_S):
+                await budgets.take_back()
+                return TurnResult("failed", is_budget_restored=True)
+        return None
 
-    async def mark(self, ref: ContextRef, refusal: Reading) -> Reason | None:
-        """Return the mark `REFUSED` for an answer that ends with this refusal."""
-        suspects = await self._suspects(ref, refusal)
-        return None if suspects is None else suspects.reason_against_own(ref.trial)
-
-    async def trial_for_next_turn(
+    async def conclude(
         self, ref: ContextRef, refusal: Reading, said: Sequence[NewMessage]
+    ) -> tuple[Reason | None, Trial | None]:
+        """Return the mark `REFUSED` for an answer that ends with this refusal, and the trial with
+        which the next turn begins. `said` are the turn's last messages."""
+        mark: Reason | None = "unknown"
+        trial = None
+        async with optional(ref.id, READ_S):
+            suspects = await self._suspects(ref, refusal)
+            mark = None if suspects is None else suspects.reason_against_own(ref.trial)
+            if suspects is not None:
+                trial = await self._trial_for_next_turn(ref, suspects, said)
+        return mark, trial
+
+    async def lift_old_limits(self, ref: ContextRef) -> None:
+        """Let a question try the whole budget again, because a provider's limit may have risen."""
+        await self._budgets(ref).lift_old_limits()
+
+    async def _next_step(self, ref: ContextRef, refusal: Reading) -> Trial | int | None:
+        """Return the trial or the budget with which to ask again."""
+        budgets = self._budgets(ref)
+        suspects = await self._suspects(ref, refusal)
+        if trial := suspects and suspects.next_trial(ref.trial):
+            return trial
+        if refusal.sizes is not None:
+            return budgets.for_sizes(refusal.sizes, may_ask_again=True)
+        if not self._may_guess(ref, refusal):
+            return None
+        failures = await budgets.failures()
+        # One error in unknown words is no reason to shrink a chat, unless that has helped before.
+        if not (failures.answer_count or ref.trial):
+            return budgets.after_earlier_limit()
+        return budgets.much_lower(failures)
+
+    async def _budget_for_next_turn(self, ref: ContextRef, refusal: Reading) -> int | None:
+        budgets = self._budgets(ref)
+        if refusal.sizes is not None:
+            return budgets.for_sizes(refusal.sizes, may_ask_again=False)
+        if not self._may_guess(ref, refusal):
+            return None
+        failures = await budgets.failures()
+        if failures.answer_count > GUESSES_MAX:
+            return None
+        if not failures.answer_count and (budget := budgets.after_earlier_limit()):
+            return budget
+        suspects = await self._suspects(ref, refusal)
+        assert suspects is not None
+        has_no_trial = failures.answer_count and suspects.next_trial(None) is None
+        is_due = ref.trial or has_no_trial or suspects.may_have_helped_by_size
+        return budgets.much_lower(failures) if is_due else None
+
+    def _may_guess(self, ref: ContextRef, refusal: Reading) -> bool:
+        """Whether a guessed budget may follow. A turn that asks again tries only one."""
+        budgets = self._budgets(ref)
+        has_tried = budgets.is_on_trial and ref.turn.refusals > 0
+        return refusal.may_be_size and budgets.may_guess and not has_tried
+
+    async def _try_budget(self, ref: ContextRef, budget: int) -> int:
+        """Returns the budget, or 0 if it could not be set."""
+        lowered = 0
+        async with optional(ref.id, WRITE_S):
+            lowered = await self._budgets(ref).try_out(budget)
+        return lowered
+
+    async def _trial_for_next_turn(
+        self, ref: ContextRef, suspects: Suspects, said: Sequence[NewMessage]
     ) -> Trial | None:
         """Return the trial that a failed turn has not made, because its writer could not ask again
-        without the risk of running a tool twice. `said` are the turn's last messages."""
-        if ref.turn.refusals or (suspects := await self._suspects(ref, refusal)) is None:
+        without the risk of running a tool twice."""
+        if ref.turn.refusals:
             return None
         history = StoredAnswers(self.log.histories, ref)
         with ref.unchanged():
             steps = await history.steps(ref.turn.last.seq, ref.turn.last_seq)
         # A model that has spoken has accepted the earlier messages.
-        if any(has_content(message.parts) for message in (*steps, *said)):
+        parts = [step.parts for step in steps] + [message.parts for message in said]
+        if any(map(has_content, parts)):
             return None
-        return suspects.next_trial(ref.trial)
-
-    async def lift_old_limits(self, ref: ContextRef) -> None:
-        """Let a question try the whole budget again, because a provider's limit may have risen."""
-        learned = ref.meta.config.learned if ref.exists and ref.meta.status == ACTIVE else ()
-        kept = tuple(each for each in learned if each.until_ms > self.now_ms())
-        if kept != learned and ref.state != "running":
-            await self.settings.set_learned(ref.replica, ref.id, kept)
-
-    async def _lower_budget(self, ref: ContextRef, refusal: Reading) -> int:
-        """Lower the budget if a refusal was about the window's size. Returns the new one, or 0."""
-        meta = ref.meta
-        if refusal.sizes is None or meta.config.sources is None:
-            return 0
-        budget = remedies.lower_budget(refusal.sizes, self._used_tokens(ref), extra_tokens(meta))
-        if budget is None:
-            return 0
-        name = meta.config.alias or meta.config.model
-        others = [each for each in meta.config.learned if each.model != name]
-        learned = *others, LearnedLimit(name, budget, self.now_ms() + LEARNED_MS)
-        await self.settings.set_learned(ref.replica, ref.id, learned[-LEARNED_MAX:])
-        logger.warning(
-            "a provider has refused a window as too large",
-            extra={"event": "budget_lowered", "context_id": ref.id, "token_budget": budget},
-        )
-        return budget
+        trial = suspects.next_trial(ref.trial)
+        if trial and suspects.reading.may_be_size and self._budgets(ref).has_trial:
+            return replace(trial, hides=())  # The size may be all that makes the difference.
+        return trial
 
     async def _confirm_trial(self, ref: ContextRef) -> tuple[int, ...]:
         """Hide the proven suspects, without which the model has just spoken. Returns their seqs."""
@@ -138,12 +198,8 @@ class Refusals:
         )
         return trial.hides
 
-    def _used_tokens(self, ref: ContextRef) -> int:
-        """Return the size of the turn's last window, with any messages that a trial leaves out."""
-        last = self.log.answers.of(ref.replica, ref.id).handed
-        if (sent := requests.sent_for(ref, last, ref.turn.draft_seq)) is not None:
-            return sent.used_tokens
-        return ref.context.window.tokens + extra_tokens(ref.meta)
+    def _budgets(self, ref: ContextRef) -> Budgets:
+        return Budgets(self.log, self.settings, self.now_ms, ref)
 
     async def _suspects(self, ref: ContextRef, refusal: Reading) -> Suspects | None:
         """Returns None if no single message can be the cause."""
@@ -157,4 +213,5 @@ class Refusals:
             messages = await history.within(merged([*held, *newest]))
         earlier = [each for each in messages if each.seq < first_seq]
         own = [each for each in messages if each.seq >= first_seq]
-        return Suspects.among(refusal, earlier, own, self._used_tokens(ref), all_pins(ref.context))
+        used_tokens = self._budgets(ref).used_tokens
+        return Suspects.among(refusal, earlier, own, used_tokens, all_pins(ref.context))

@@ -1,6 +1,7 @@
 """Works out what a provider's refusal means for the budget and the user. This module is pure."""
 
 import json
+from typing import NamedTuple
 
 from context_node.service.answers.content.messages import has_content
 from context_node.service.answers.shared.intents import Output
@@ -14,6 +15,12 @@ BLIND_SHARE = 0.6
 """The new budget as a share of the refused window, if the error's numbers do not explain it."""
 ROOM_TOKENS_MIN = 500
 """No refusal leaves less than this for messages. So small a window is not what was too large."""
+SAFE_SHARE = 0.9
+"""How much of a size is used that is known to fit. Our counts are not the provider's."""
+RATIO_MAX = 1.5
+"""A provider that counts more than this multiple of our tokens has added the answer's ceiling."""
+SECOND_ROOM_TOKENS, THIRD_ROOM_TOKENS = 6_000, 1_500
+"""The room for messages in a guessed budget, after two failed answers and after more."""
 
 FILTERED = "The content filter of the model's provider has blocked this. Ask in another way."
 TOO_LARGE = "The request was too large for the model. Try again, or send a shorter message."
@@ -24,6 +31,14 @@ _SENTENCES: dict[Reason | None, str] = {
     "file": "The model's provider could not read a file. Send it again, or go on without it.",
 }
 _PASSING_STATUSES = 408, 409, 429
+
+
+class Failures(NamedTuple):
+    """The answers that were refused for no clear reason since a model has last spoken."""
+
+    answer_count: int
+    accepted_tokens: int = 0
+    """The size of the window that was answered before them, or 0 if this model has not read it."""
 
 
 def reading_of(refusal: Refusal) -> Reading:
@@ -50,15 +65,43 @@ def has_spoken(output: Output, draft: NewMessage | None) -> bool:
 def lower_budget(stated: TooLong, used_tokens: int, fixed_tokens: int) -> int | None:
     """Return the budget after a refusal of a window with `used_tokens`, or None if less input would
     not help. `fixed_tokens` are those of the instructions and tools."""
-    budget = int(used_tokens * BLIND_SHARE)
-    if limit := stated.limit:
-        if (stated.prompt_tokens or limit) < limit / 2:
-            return None  # The app's ceiling for the answer is too high.
-        ratio = max(1.0, (stated.prompt_tokens or 0) / max(1, used_tokens))
+    limit, prompt_tokens, answer_tokens, is_total = stated
+    least, budget = fixed_tokens + ROOM_TOKENS_MIN, int(used_tokens * BLIND_SHARE)
+    if is_total and prompt_tokens and prompt_tokens > used_tokens * RATIO_MAX:
+        prompt_tokens, answer_tokens = used_tokens, prompt_tokens - used_tokens
+    if limit:
+        if not answer_tokens and (prompt_tokens or limit) < limit / 2:
+            return None  # The app's ceiling for the answer is too high, by an unknown amount.
+        ratio = max(1.0, (prompt_tokens or 0) / max(1, used_tokens))
         explained = int((limit - min(limit * ANSWER_SHARE, ANSWER_TOKENS_MAX)) / ratio)
+        if answer_tokens:
+            beside_answer = int((limit - answer_tokens) * SAFE_SHARE / ratio)
+            if beside_answer < least:
+                return None  # That ceiling leaves no room for a window.
+            explained = min(explained, beside_answer)
         budget = explained if explained < used_tokens else budget
-    budget = max(budget, fixed_tokens + ROOM_TOKENS_MIN)
+    budget = max(budget, least)
     return budget if budget < used_tokens else None
+
+
+def budget_without_ceiling(stated: TooLong, used_tokens: int, fixed_tokens: int) -> int | None:
+    """As `lower_budget`, in case that a total has no ceiling for the answer in it, and the provider
+    counts far more tokens than we do."""
+    return lower_budget(stated._replace(is_total=False), used_tokens, fixed_tokens)
+
+
+def much_lower_budget(failures: Failures, used_tokens: int, fixed_tokens: int) -> int | None:
+    """Return a budget to try after an error that names no cause, or None if the window is small
+    already. Each failed answer makes it smaller, so that even a window far above the provider's
+    limit costs only a few."""
+    budget = used_tokens // 2
+    if failures.answer_count > 2:
+        budget = min(budget, fixed_tokens + THIRD_ROOM_TOKENS)
+    elif failures.answer_count == 2:
+        taken_tokens = int(failures.accepted_tokens * SAFE_SHARE)
+        budget = min(budget, max(fixed_tokens + SECOND_ROOM_TOKENS, taken_tokens))
+    budget = max(budget, fixed_tokens + THIRD_ROOM_TOKENS)
+    return budget if budget <= used_tokens * SAFE_SHARE else None
 
 
 def sentence_for_user(reading: Reading) -> str | None:

@@ -10,6 +10,8 @@ a second piece of evidence:
 
 Any other suspect is left out of one answer, and the next question tries the whole window again.
 
+An error of the server is no such evidence, because it may be an outage.
+
 A pinned message is in every trial (W3). It can still be a suspect, so that the refusal which it
 causes proves nothing against the turn's own question.
 """
@@ -22,7 +24,7 @@ from context_node.service.answers.content import calls, tool_parts
 from context_node.service.answers.content.messages import Stored
 from context_node.state.api.marks import KEPT, LEFT_OUT, REFUSED
 from context_node.state.shard.turns import Trial
-from context_windows.messages.media import Media, parse_media
+from context_windows.messages.media import Media, is_media_block, parse_media
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, part_kind
 from context_windows.refusals import Reading, Reason
 
@@ -77,7 +79,7 @@ class Suspects:
         # Without any sign of a cause in the messages, a trial would only repeat a wrong request.
         has_sign = refused or left_out or reading.reason != "unknown"
         found = linked.union(*left_out, _seqs(*unaccepted) if has_sign else ())
-        proven = dead | _seqs(*repeated)
+        proven = set() if reading.status >= 500 else dead | _seqs(*repeated)
         return cls(
             reading, earlier, used_tokens, found, proven, refused, left_out, refused_tokens, pinned
         )
@@ -94,6 +96,11 @@ class Suspects:
             hides |= seqs - absent
         note = _note([each for each in self.earlier if each.seq in seqs])
         return Trial(tuple(sorted(seqs)), note, tuple(sorted(hides)), self.refused_tokens)
+
+    @property
+    def may_have_helped_by_size(self) -> bool:
+        """Whether the previous answer's trial may have succeeded only because it was smaller."""
+        return bool(self.left_out) and self._may_help_by_size(set[int]().union(*self.left_out))
 
     def reason_against_own(self, tried: Trial | None) -> Reason | None:
         """Return what the refusal proves about the turn's own messages."""
@@ -131,8 +138,8 @@ def _exchanges(messages: Sequence[Stored]) -> list[Exchange]:
     return [*by_name.values()]
 
 
-def _with_tool_units(messages: Sequence[Stored], pins: Collection[int]) -> set[int]:
-    """Return the pinned messages, and the calls and results without which a window loses them."""
+def _with_tool_units(messages: Sequence[Stored], seqs: Collection[int]) -> set[int]:
+    """Return these messages, and the calls and results without which a window loses them."""
     units: dict[int, set[int]] = {}
     callers: dict[str, int] = {}
     for message in messages:
@@ -140,7 +147,7 @@ def _with_tool_units(messages: Sequence[Stored], pins: Collection[int]) -> set[i
         unit = {message.seq}.union(*answered)
         units |= dict.fromkeys(unit, unit)
         callers |= {call.id: message.seq for call in calls.tool_calls(message.parts)}
-    return set[int]().union(*[units[seq] for seq in pins if seq in units])
+    return set[int]().union(*[units[seq] for seq in seqs if seq in units])
 
 
 def _since_last_accepted(exchanges: Sequence[Exchange]) -> tuple[Sequence[Exchange], object]:
@@ -170,14 +177,19 @@ def _read_left_out(mark: Any) -> tuple[list[int], int] | None:
 def _linked(
     reading: Reading, earlier: Sequence[Stored], own: Sequence[Stored]
 ) -> tuple[set[int], set[int]]:
-    """Return the earlier messages whose links may have died, and those of which that is known."""
+    """Return the earlier messages whose files may be the cause, and those whose links are known to
+    have died."""
     if reading.reason != "file":
         return set(), set()
     linked = [each for each in earlier if _links(each)]
     own_links = {link for each in own for link in _links(each)}
     links = own_links.union(*map(_links, linked))
     # A server that quotes the whole request names them all.
-    named = {*filter(reading.names, links)} or links
+    named = {*filter(reading.names, links)}
+    if reading.is_unsupported and len(named) != 1:  # Another model may have taken these files.
+        with_files = _seqs([message for message in earlier if _has_files(message)])
+        return _with_tool_units(earlier, with_files), set()
+    named = named or links
     if len(named) > 1:
         return _seqs(linked), set()
     dead = _seqs([each for each in linked if named & _links(each)])
@@ -193,6 +205,18 @@ def _seqs(*groups: Iterable[Stored]) -> set[int]:
 def _media(message: Stored) -> list[Media]:
     found = [parse_media(dict(part)) for part in message.parts if part["type"] != "text"]
     return [*filter(None, found)] if message.is_question else []
+
+
+def _has_files(message: Stored) -> bool:
+    """Whether it has a file itself, or in a tool's result."""
+    parts = [dict(part) for part in message.parts if part["type"] != "text"]
+    return any(parse_media(part) or _has_media_block(part) for part in parts)
+
+
+def _has_media_block(value: Any) -> bool:
+    if isinstance(value, dict):
+        return is_media_block(value) or any(map(_has_media_block, value.values()))
+    return isinstance(value, list) and any(map(_has_media_block, value))
 
 
 def _links(message: Stored) -> set[str]:

@@ -155,8 +155,14 @@ class Writers:
             appended, news = await carry_out(ref, envelope, writing)
             step = await self._reply(ref, envelope, writing.reply, appended)
         if news is not None:
-            told = {"token_budget": news.token_budget, "hidden": news.hidden}
-            step = replace(step, turn=replace(step.turn, asks_again=news.asks_again, **told))
+            turn = replace(
+                step.turn,
+                asks_again=news.asks_again,
+                token_budget=news.token_budget,
+                is_budget_restored=news.is_budget_restored,
+                hidden=news.hidden,
+            )
+            step = replace(step, turn=turn)
         if step.turn.state in ("stopped", "failed", "abandoned"):
             await self.log.show_previous_answer(ref)
         return step
@@ -257,7 +263,6 @@ class Writers:
         messages, change = meaning
         if change.ending == "failed" and (refusal := remedies.refusal_in(output)):
             error = change.error or remedies.sentence_for_user(refusal)
-            refused = await self.refusals.mark(ref, refusal)
-            trial = await self.refusals.trial_for_next_turn(ref, refusal, messages)
+            refused, trial = await self.refusals.conclude(ref, refusal, messages)
             change = dataclasses.replace(change, error=error, refused=refused, next_trial=trial)
         return await self.log.write(ref, replace(envelope.append, messages=messages), change)
