@@ -94,6 +94,8 @@ function noMessage({ error }: JsonObject): TypeError {
 function withRest(message: JsonObject, response: JsonObject): JsonObject {
   const fields = Object.entries(response);
   const rest = fields.filter(([name, each]) => typeof each === "object" && !NOT_REST.test(name));
+  // The node learns a budget from the fingerprint.
+  if (response.system_fingerprint) rest.push(["system_fingerprint", response.system_fingerprint]);
   return { ...message, response_metadata: { rest: Object.fromEntries(rest) } };
 }
 

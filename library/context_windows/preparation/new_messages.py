@@ -18,8 +18,10 @@ from context_windows.formats.reading.response_rest import sort_rest
 from context_windows.formats.reading.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
+    OLLAMA_FINGERPRINT,
     TokenUsage,
     is_summed,
+    read_fingerprint,
     read_usage,
 )
 from context_windows.formats.rules.media_rules import unix_s
@@ -113,6 +115,8 @@ class NewMessage(msgspec.Struct, frozen=True, gc=False):
     """The answer that the message is a part of, if a turn has written it."""
     copy_of: int = 0
     """The seq of the earlier message of the same context that it was copied from, or 0."""
+    fingerprint: str = ""
+    """The `system_fingerprint` of the response that had this message, if any. It is not stored."""
 
 
 class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -144,7 +148,8 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Whether the message is unfinished. Until the next message is appended, an append with the
     same `id` replaces it."""
     usage: JsonObject | None = None
-    """The token usage that the provider reported, in the format of any SDK, with the `model`."""
+    """The token usage that the provider reported, in the format of any SDK, with the `model` and
+    any `system_fingerprint`."""
     seq: Annotated[int, Meta(ge=-SEQ_MAX, le=SEQ_MAX)] | None = None
     """The sequence number that a read returned. In an append, the server assigns a new one."""
     parent: Parent | None = None
@@ -273,6 +278,7 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
         hidden=body.hidden is True or role not in SENT_ROLES,
         step_of=body.step_of,
         copy_of=body.copy_of or 0,
+        fingerprint=read_fingerprint(body.usage) if body.usage else "",
     )
 
 
@@ -444,7 +450,9 @@ def take_usage(message: dict[str, Any], field: str) -> dict[str, Any] | None:
     if isinstance(usage := fields.get("usage_metadata"), dict):
         response = object_or_empty(fields.get("response_metadata"))
         model = response.get("model_name") or response.get("model") or response.get("model_id")
-        usage = {"model": model, **usage}
+        is_native = "prompt_eval_count" in response  # of Ollama's own API
+        fingerprint = OLLAMA_FINGERPRINT if is_native else response.get("system_fingerprint")
+        usage = {"model": model, "system_fingerprint": fingerprint, **usage}
     is_anthropic = "stop_reason" in message
     given = message.get("usage") if is_anthropic else message.pop("usage", None)
     if not isinstance(given, dict | None):

@@ -17,6 +17,10 @@ def arguments(asked, seen):
     content = [{"type": "text", "text": asked["text"]}]
     if "image" in asked:
         content.append({"type": "image_url", "image_url": {"url": asked["image"]}})
+    if "file_id" in asked:
+        content.append(
+            {"type": "document", "source": {"type": "file", "file_id": asked["file_id"]}}
+        )
 
     def search(query):
         seen["query"] = query

@@ -4,7 +4,7 @@ An app takes a question as `{"chat": …, "id": …, "text": …}`, and returns 
 `Answer`. A question may also have:
 
 - `instructions`, `budget` and `model`: the settings of this call.
-- `image`: a link.
+- `image`: a link. With Anthropic's SDK, `file_id` names an upload.
 - `passages`: what the app's search finds. With `in_ask`, the app adds their texts itself.
 - `replaces` or `regenerate`.
 - `name`: its sender's.

@@ -113,6 +113,8 @@ def _with_rest(message: JsonObject, response: JsonObject) -> JsonObject:
         for name, value in response.items()
         if isinstance(value, list | dict) and not _NOT_REST.search(name)
     }
+    if fingerprint := response.get("system_fingerprint"):  # The node learns a budget from it.
+        rest["system_fingerprint"] = fingerprint
     return {**message, "response_metadata": {"rest": rest}}
 
 

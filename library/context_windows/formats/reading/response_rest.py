@@ -19,7 +19,8 @@ def sort_rest(message: dict[str, Any]) -> None:
     """Change a message that has come out of a response into the form that is stored.
 
     Of the response's other fields, those with sources stay, and a usage among them becomes the
-    message's own. Bookkeeping inside the message, such as a gateway's report, joins them.
+    message's own, with the server's fingerprint. Bookkeeping inside the message, such as a
+    gateway's report, joins them.
     """
     given = object_or_empty(message.get("response_metadata"))
     if given.keys() != {"rest"}:
@@ -30,6 +31,9 @@ def sort_rest(message: dict[str, Any]) -> None:
     for holder in map(object_or_empty, (rest, *rest.values())):
         if usage := object_or_empty(holder.get("usage")):
             message.setdefault("usage", usage)
+    fingerprint, usage = rest.get("system_fingerprint"), message.get("usage", {})
+    if fingerprint and isinstance(usage, dict):
+        message["usage"] = {**usage, "system_fingerprint": fingerprint}
     kept = {name: value for name, value in rest.items() if source_parts({name: value})}
     kept |= {name: message.pop(name) for name in _bookkeeping(message)}
     if kept:

@@ -153,6 +153,18 @@ def is_summed(usage: Mapping[str, Any]) -> bool:
     return bool(raw) and is_summed(raw)
 
 
+OLLAMA_FINGERPRINT: Final = "fp_ollama"
+
+
+def read_fingerprint(usage: Mapping[str, Any]) -> str:
+    """Return the `system_fingerprint` that has come with a usage object, or an empty string. It
+    names the server's software. Ollama's own API has none, but its own name for the count."""
+    if "prompt_eval_count" in usage:
+        return OLLAMA_FINGERPRINT
+    fingerprint = usage.get("system_fingerprint")
+    return fingerprint[:MODEL_CHARACTERS_MAX] if isinstance(fingerprint, str) else ""
+
+
 def _has_count(value: Any) -> bool:
     counts = value.values() if isinstance(value, dict) else [value]
     return any(type(count) is int and count > 0 for count in counts)

@@ -21,6 +21,7 @@ from context_node.admission.scheduler import reserve_memory
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.contexts.calibration import answered_extra
+from context_node.service.contexts.served_budgets import served_budget
 from context_node.service.contexts.settings import NO_CHANGE, ContextSettings, settings_needed
 from context_node.service.history import HistoryReader
 from context_node.service.lookups import (
@@ -70,6 +71,7 @@ from context_node.state.shard.commands import (
 )
 from context_node.state.shard.context import ACTIVE, Config, Context
 from context_node.state.shard.guessed_budgets import higher_guess
+from context_node.state.shard.learned_limits import KINDS_LEVEL
 from context_node.state.shard.list_filter import holds_graph_messages
 from context_node.state.shard.members import role_of
 from context_node.state.shard.policies import first_config, strategy_for
@@ -455,6 +457,10 @@ class Appends(Operations):
         if request.messages[-1].billed_tokens and context is not None and command.parent is None:
             extra = answered_extra(context, request.messages, messages)
             command = replace(command, extra_tokens=extra)
+        if context is not None and replica.level() >= KINDS_LEVEL:
+            chosen = self.defaults.token_budget if self.rules.has_default_budget else None
+            served = served_budget(context, request.messages, command, chosen)
+            command = command if served is None else replace(command, served_budget=served)
         if request.recall or recall_in_force(replica, config.policy):
             command = await self.recaller.with_candidates(replica, command, request, retry.count)
         return command

@@ -64,6 +64,7 @@ from context_node.state.shard.context import (
     messages_budget,
     reconfigure,
 )
+from context_node.state.shard.learned_limits import budgets_by_kind
 from context_node.state.shard.metadata_changes import changed_metadata
 from context_node.state.shard.policies import changed_configs, first_config
 from context_node.state.shard.preamble_changes import changed_preamble
@@ -486,7 +487,15 @@ def _has_hash(
     if not call.hash or call.hash != stored:
         return bool(call.hash) and stored == _hash_with_model(call, read)
     # Even with the same hash, the budget must be raised if the read names a larger model.
-    return meta.config.has_own_budget or _model_budget(read, chosen) <= meta.config.token_budget
+    if meta.config.has_own_budget or _is_served(meta.config, read):
+        return True
+    return _model_budget(read, chosen) <= meta.config.token_budget
+
+
+def _is_served(config: Config, read: ReadWindow | None) -> bool:
+    """Whether a read names the context's own model, whose server has decided its budget."""
+    is_own = read is not None and read.model == (config.alias or config.model)
+    return is_own and "served" in budgets_by_kind(config)
 
 
 def _hash_with_model(call: CallSettings, read: ReadWindow | None) -> str:

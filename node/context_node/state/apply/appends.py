@@ -47,7 +47,7 @@ from context_node.state.shard.context import (
 )
 from context_node.state.shard.derived import DerivedMessages, may_be_derived
 from context_node.state.shard.erasures import without_summaries
-from context_node.state.shard.guessed_budgets import raise_guess
+from context_node.state.shard.guessed_budgets import raise_guess, set_served
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.ledger import Charge, difference
 from context_node.state.shard.message_ids import (
@@ -447,6 +447,8 @@ def _carry_out_append(
     _mark_changes(state, context, former, late)
     if command.extra_tokens is not None:
         context.calibrate(command.extra_tokens)
+    if command.served_budget is not None:
+        set_served(context, command.served_budget, command.at_ms, state.policies)
     if command.guessed_budget is not None:
         raise_guess(context, command.guessed_budget, command.rules)
     plan = state.plan(context, command.rules)

@@ -90,6 +90,8 @@ def has_long_window(state: ShardState, context: Context | None, command: WindowC
         return False
     messages, items_max = command.messages, command.rules.window_items_max
     meta = context.meta
+    if command.served_budget is not None:
+        return True
     if any(_stands_inside(meta, each) or _has_new_speaker(window, each) for each in messages):
         return True
     # A plain append works on the whole window only if it triggers a compaction.

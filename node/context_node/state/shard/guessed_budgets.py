@@ -2,6 +2,9 @@
 
 Such a budget is only a guess. So it never costs the newest question a word, and it rises when a
 response shows that the model takes more.
+
+A budget that comes from the name of a self-hosted model is a guess too, until its server's
+responses replace it (`service/contexts/served_budgets.py`).
 """
 
 from collections.abc import Iterable
@@ -10,8 +13,10 @@ from msgspec.structs import replace
 
 from context_node.state.shard.commands import Rules
 from context_node.state.shard.context import Config, Context
+from context_node.state.shard.learned_limits import budgets_by_kind, with_limit, without_limits
+from context_node.state.shard.policies import Policy, with_policy
 from context_windows.compaction import previous_rules
-from context_windows.models.budgets import is_ollama_guess
+from context_windows.models.budgets import OLLAMA_BUDGET, is_ollama_guess
 from context_windows.models.catalog import model_profile
 from context_windows.preparation.prepared_messages import PreparedMessage
 
@@ -32,6 +37,7 @@ def has_ollama_guess(config: Config) -> bool:
     """Whether the budget comes from Ollama's default context. Use this only to word a warning or an
     error, because each release reads names in its own way."""
     is_guess = is_ollama_guess(config.token_budget, config.model, config.alias)
+    is_guess |= budgets_by_kind(config).get("served") == OLLAMA_BUDGET
     return is_guess and not config.has_own_budget
 
 
@@ -60,4 +66,20 @@ def raise_guess(context: Context, budget: int, rules: Rules) -> None:
 
     meta = context.meta
     meta.config, meta.overridden = raised(meta.config), meta.overridden and raised(meta.overridden)
+    context.plan = None
+
+
+def set_served(context: Context, budget: int, now_ms: int, policies: dict[str, Policy]) -> None:
+    """Record the budget that suits the server of the context's present model. 0 forgets it."""
+    meta = context.meta
+    learned = without_limits(meta.config, ["served"])
+    if budget:
+        learned = with_limit(meta.config, "served", budget, now_ms)
+
+    def changed(config: Config) -> Config:
+        sources = config.sources and replace(config.sources, learned=learned)
+        return with_policy(replace(config, sources=sources), policies)
+
+    meta.config = changed(meta.config)
+    meta.overridden = meta.overridden and changed(meta.overridden)
     context.plan = None

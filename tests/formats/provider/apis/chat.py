@@ -44,6 +44,7 @@ def response(request: Request, answer: Answer) -> Body:
         "model": request.model,
         "choices": [choice],
         "usage": usage(answer.usage),
+        **({"system_fingerprint": answer.fingerprint} if answer.fingerprint else {}),
     }
 
 
@@ -66,7 +67,7 @@ def call_id(model: str, name: str, position: int) -> str:
 def events(whole: Body) -> Iterator[Event]:
     (choice,) = whole["choices"]
     message = choice["message"]
-    common = {name: whole[name] for name in ("id", "created", "model")}
+    common = {name: whole[name] for name in whole.keys() - {"object", "choices", "usage"}}
 
     def chunk(delta: Body, reason: str | None = None) -> Event:
         choices = [{"index": 0, "delta": delta, "logprobs": None, "finish_reason": reason}]
