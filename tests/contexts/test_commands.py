@@ -146,6 +146,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "96a775736167652f31a163019401020304fe92a16bc4106b6b6b6b6b6b6b6b6b6b6b6b6b6b6b6b",
     ),
     (Tombstone("c", 1, RULES), ("94ab746f6d6273746f6e652f31a163019401020304")),
+    (Tombstone("c", 1, RULES, None, 5), ("96ab746f6d6273746f6e652f31a163019401020304c005")),
     (Purge("c", 1, RULES), ("98a770757267652f31a16301940102030495a0a0a0a0a772657175657374c0c2c2")),
     (
         NoteCall(1, AuditEvent(2, "a", Actor("i", "n", "p", "r"), "s", "t", "o", 3, 4, 5, 6)),

@@ -117,6 +117,20 @@ async def test_erasing_a_user_leaves_nothing(
         assert receipt.ids == sorted(each.id for each in own)
 
 
+def test_checkpoints_have_the_policy_of_their_checkpointer_as_their_own(
+    store: Store, chat_id: str
+) -> None:
+    """A policy that only a call names would never let them expire."""
+    others = {each.id for each in store.list(status="any")}
+    ask_graph(chat_id, "Hello", ContextStoreSaver(store, policy=POLICY))
+
+    written = [each for each in store.list(status="any") if each.id not in others and each.last_seq]
+    assert written
+    for context in written:
+        view = store.request("GET", f"/v1/contexts/{store.key().prefix}{context.id}")
+        assert view["own_settings"]["policy"]["strategy"] == "last_n"
+
+
 @pytest.mark.parametrize("by_prefix", [False, True])
 def test_checkpoints_are_erased_with_the_context_of_their_thread(
     store: Store, chat_id: str, by_prefix: bool
