@@ -1,5 +1,5 @@
 """Reading a stream's bytes gives what reading its chunks gives. The real SDKs and a tracer are in
-frameworks/test_streams.py and frameworks/test_tracers.py."""
+test_sdk_readers.py, frameworks/test_streams.py and frameworks/test_tracers.py."""
 
 import json
 
@@ -56,10 +56,15 @@ def outcome(items):
 
 @given(chat() | anthropic() | responses(), st.sampled_from(["\n", "\r\n", "\r"]), st.data())
 def test_a_stream_that_is_cut_anywhere_gives_the_same_response(chunks, end, data):
-    events = [f": hi{end}data: {json.dumps(each, ensure_ascii=False)}{end * 2}" for each in chunks]
+    paths = {"message_stop": "/messages", "response.completed": "/responses"}
+    fields = [f"event: {chunk.get('type', '')}{end}data: " for chunk in chunks]
+    events = [
+        f": hi{end}{named}{json.dumps(chunk, ensure_ascii=False)}{end * 2}"
+        for named, chunk in zip(fields, chunks, strict=True)
+    ]
     body = "".join([*events, f"data: [DONE]{end * 2}"]).encode()
     cuts = sorted(data.draw(st.lists(st.integers(0, len(body)), max_size=40)))
-    reader = RawEvents()
+    reader = RawEvents(paths.get(chunks[-1].get("type"), "/chat/completions"))
 
     pieces = [body[start:stop] for start, stop in zip([0, *cuts], [*cuts, None], strict=True)]
     items = [item for piece in pieces for item in reader.feed(piece)]
@@ -71,7 +76,7 @@ def test_of_a_run_of_text_only_the_first_chunk_stays_whole():
     chunks = [delta(content=text) | {"created": at} for at, text in enumerate("abc")]
     body = "".join(f"data: {json.dumps(each)}\n\n" for each in chunks)
 
-    items = [*RawEvents().feed(body.encode())]
+    items = [*RawEvents("/chat/completions").feed(body.encode())]
 
     assert items == [chunks[0], "b", "c"]
     assert {type(each) for each in items[1:]} == {MoreText}

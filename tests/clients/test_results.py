@@ -1,14 +1,17 @@
 """What the Python client makes of a tool's result, and of one that the node refuses."""
 
+import asyncio
+import io
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from context_node.base.security.api_keys import create_key
-from contextstore import Context, InvalidRequest, Store, ToolCall, Window
+from contextstore import Context, InvalidRequest, Store, ToolCall, ToolError, Window
+from contextstore.core import lazy_results
 from contextstore.core.results import result_message
 from support.nodes.processes import running_node
 
@@ -174,3 +177,45 @@ def test_an_apps_own_data_is_not_taken_for_an_mcp_result(output: Any) -> None:
 
 def test_an_mcp_result_may_have_only_its_content() -> None:
     assert result_message(ToolCall("a", "t", {}), {"content": [TEXT]})["content"] == "Hi."
+
+
+class Order:
+    pass
+
+
+def failing() -> Iterator[str]:
+    yield "Paying."
+    raise ToolError("No funds.")
+
+
+CANNOT = "[A value of the type Order cannot be shown.]"
+LAZY: dict[str, tuple[Callable[[], Any], str]] = {
+    "generator": (lambda: (number for number in range(2)), "[0,1]"),
+    "file": (lambda: io.StringIO("One\nTwo"), "One\nTwo"),
+    "inner": (
+        lambda: {"ids": map(str, range(2)), "all": {1: 2}.values()},
+        '{"ids":["0","1"],"all":[2]}',
+    ),
+    "object": (Order, f'"{CANNOT}"'),
+    "field": (lambda: {"paid": True, "order": Order()}, f'{{"paid":true,"order":"{CANNOT}"}}'),
+    "key": (lambda: {Order(): 1}, f"{{<{__name__}.Order object>: 1}}"),
+    "error": (failing, "No funds."),
+}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("kind", LAZY)
+def test_a_result_is_read_or_refused_but_never_an_address(chat: Context, kind: str) -> None:
+    make, text = LAZY[kind]
+
+    assert by_run_tool(chat, make()) == "completed"
+
+    assert outputs(chat)[1] == text
+
+
+def test_an_async_tool_may_be_a_generator() -> None:
+    async def rows() -> AsyncIterator[int]:
+        yield 1
+        yield 2
+
+    assert asyncio.run(lazy_results.read_async(rows())) == [1, 2]

@@ -13,7 +13,6 @@ import threading
 import time
 import weakref
 from collections.abc import (
-    AsyncGenerator,
     AsyncIterator,
     Awaitable,
     Callable,
@@ -24,10 +23,11 @@ from collections.abc import (
     Sequence,
 )
 from concurrent.futures import Future, InvalidStateError
-from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import cache
 from typing import Any, Protocol
 
+from contextstore.core import lazy_results, stream_bytes
 from contextstore.core.answering import (
     Answer,
     AskModel,
@@ -47,7 +47,7 @@ from contextstore.core.exchange import Steps, logger
 from contextstore.core.failures import Stalled
 from contextstore.core.leases import current_lease, when_parent_stops
 from contextstore.core.outputs import Output
-from contextstore.core.raw_streams import MoreText, RawEvents, is_untouched
+from contextstore.core.raw_streams import is_untouched
 from contextstore.core.responses import ToolCall
 from contextstore.core.running_calls import RETURN_S
 from contextstore.core.tracing import untraced
@@ -55,13 +55,6 @@ from contextstore.core.turns import HandOver, TurnCalls
 
 LEAVE_S = 2.0
 """How long a client that closes waits for the store to mark the answers that it gives up."""
-
-READ_EVERY_S = 0.09
-"""How often the models' streams are read while only text comes. All are read at the same moments,
-so that their text shares a request."""
-
-BUFFERED_S = 0.002
-"""A chunk that comes within this time had arrived already."""
 
 NOT_TAKEN_OVER = "The function that takes over an answer has raised an error."
 
@@ -274,7 +267,7 @@ class AsyncResponder:
             if not hasattr(given, "__aiter__"):
                 return _whole(given)
             work.output.stream = given
-            items = _raw_items(given) if is_untouched(given) else aiter(given)
+            items = stream_bytes.read_async(given) if is_untouched(given) else aiter(given)
             with _unless_cut(work.output):
                 async for item in items:
                     try:
@@ -438,7 +431,7 @@ class Responder:
             stack.enter_context(job.turn.lease.stopping.calling(lambda: _hang_up(given)))
             job.turn.lease.check_running()
             with _unless_cut(work.output):
-                for item in _plain_raw_items(given) if is_untouched(given) else given:
+                for item in stream_bytes.read(given) if is_untouched(given) else given:
                     if not work.output.add_quickly(item):
                         run(work.output.add(item))
             return None
@@ -500,27 +493,6 @@ def _unless_cut(output: Output) -> Iterator[None]:
         output.cut()
 
 
-async def _raw_items(stream: Any) -> AsyncGenerator[Any]:
-    """Let text gather in the socket. Waking for each word costs as much as decoding it."""
-    events, asked_s = RawEvents(), time.monotonic()
-    async with aclosing(stream.response.aiter_bytes()) as pieces:
-        async for piece in pieces:
-            # The response gives one chunk at a time, so only a wait shows that it holds no more.
-            has_waited = time.monotonic() - asked_s > BUFFERED_S
-            for item in events.feed(piece):
-                if has_waited and type(item) is MoreText:
-                    await asyncio.sleep(-time.monotonic() % READ_EVERY_S)
-                    has_waited = False
-                yield item
-            asked_s = time.monotonic()
-
-
-def _plain_raw_items(stream: Any) -> Iterator[Any]:
-    events = RawEvents()
-    for piece in stream.response.iter_bytes():
-        yield from events.feed(piece)
-
-
 async def _logged(work: Callable[[], Awaitable[None]]) -> None:
     try:
         await work()
@@ -531,7 +503,8 @@ async def _logged(work: Callable[[], Awaitable[None]]) -> None:
 async def _run_async(job: Job, call: ToolCall) -> Returned:
     assert job.run_tool is not None
     try:
-        return Returned(await _called(job.run_tool, call))
+        output = await _called(job.run_tool, call)
+        return Returned(await lazy_results.read_async(output))
     except Exception as error:
         return Returned(error=error)
 
@@ -550,7 +523,8 @@ def _run_together(job: Job, calls: Sequence[ToolCall]) -> list[Returned]:
     def run(index: int) -> None:
         assert job.run_tool is not None
         try:
-            returned[index] = Returned(_plain(job.run_tool(calls[index])))
+            output = _plain(job.run_tool(calls[index]))
+            returned[index] = Returned(lazy_results.read(output))
         except Exception as error:
             returned[index] = Returned(error=error)
 

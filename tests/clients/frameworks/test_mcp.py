@@ -37,12 +37,28 @@ def photo() -> types.CallToolResult:
         ),
         types.ResourceLink(name="route", uri="file:///route", _meta=SECRET),
     ]
-    return types.CallToolResult(content=content, structured_content={"twice": 1}, _meta=SECRET)
+    return types.CallToolResult(content=content, structured_content={"width": 8}, _meta=SECRET)
 
 
 @server.tool()
 def weight() -> types.CallToolResult:
     return types.CallToolResult(content=[], structured_content={"kg": 2}, _meta=SECRET)
+
+
+@server.tool()
+def found() -> types.CallToolResult:
+    content = [types.TextContent(text="One order.")]
+    return types.CallToolResult(content=content, structured_content={"orders": ["A-17"]})
+
+
+@server.tool()
+def place() -> str:
+    return "Oslo"
+
+
+@server.tool()
+def stops() -> list[str]:
+    return ["Oslo", "Rome"]
 
 
 FORMS: dict[str, Callable[[types.CallToolResult], Any]] = {
@@ -98,10 +114,23 @@ async def test_an_error_is_one_for_the_model_and_the_page(use: Any) -> None:
 async def test_an_image_is_sent_as_one(use: Any) -> None:
     read, _ = await use("photo")
 
-    text, image, label, link = read["content"]
+    text, image, label, link, structured = read["content"]
     assert (text["text"], label["text"]) == ("The parcel.", "file:///label\nFragile.")
     assert image["source"] == {"type": "base64", "media_type": "image/png", "data": PNG}
     assert json.loads(link["text"])["uri"] == "file:///route"
+    assert structured["text"] == '{"width":8}'
+
+
+@pytest.mark.parametrize(
+    ("tool", "content"),
+    [("found", 'One order.\n{"orders":["A-17"]}'), ("place", "Oslo"), ("stops", "Oslo\nRome")],
+)
+async def test_structured_content_is_left_out_only_if_the_text_repeats_it(
+    use: Any, tool: str, content: str
+) -> None:
+    read, _ = await use(tool)
+
+    assert read["content"] == content
 
 
 async def test_structured_content_stands_in_for_missing_content(use: Any) -> None:

@@ -131,6 +131,9 @@ class Chunks:
             return self._add_object(_field(chunk, "chunk"))
         if error := _field(chunk, "error") or (kind == "error" and chunk):
             raise BrokenStream(REPORTED, json_value(error))
+        if kind == "content_block_stop" and _field(chunk, "incomplete"):
+            self._set_aside(_field(chunk, "index"))
+            return ""
         if kind in _ANTHROPIC_EVENTS:
             return self._add_event(json_value(chunk))
         if isinstance(kind, str) and kind.startswith("response."):
@@ -234,9 +237,25 @@ class Chunks:
 
     def _begin_block(self, message: JsonObject, index: int, block: JsonObject) -> str:
         self._blocks[index] = dict(block)
+        if dropped := message.get("incomplete_content"):  # Another model writes it again.
+            self._take_back("".join(texts_in(dropped, "text")))
+            message["incomplete_content"] = []
+        if block["type"] == "fallback" and (model := _field(block.get("to"), "model")):
+            message["model"] = model
         message["content"].append(self._blocks[index])
         self.reasoning += block.get("thinking") or ""
         return str(block.get("text") or "")
+
+    def _set_aside(self, index: int) -> None:
+        """Move a block that has broken off to `incomplete_content`, as the SDK does."""
+        if self._message is None or (block := self._blocks.pop(index, None)) is None:
+            raise BrokenStream(f"The model's stream lacks the beginning of its block {index}.")
+        content = self._message["content"]
+        self._message["content"] = [other for other in content if other is not block]
+        self._message["incomplete_content"] = [{**block, "type": f"incomplete_{block['type']}"}]
+
+    def _take_back(self, text: str) -> None:
+        self._texts[:] = ["".join(self._texts).removesuffix(text)]
 
     def _add_to_block(self, index: int, delta: JsonObject) -> str:
         if (block := self._blocks.get(index)) is None:

@@ -51,19 +51,36 @@ def is_untouched(stream: Any) -> bool:
 class RawEvents:
     """Turns the bytes of one response into chunks and `MoreText`."""
 
-    def __init__(self) -> None:
-        self._lines = Lines()
-        self._is_done = False
+    def __init__(self, path: str) -> None:
+        """`path` is that of the request, which tells the API."""
+        self.is_done = False
+        """Whether OpenAI's `[DONE]` has come, after which its SDK reads nothing."""
+        self._lines = Lines(unnamed="")
+        self._is_anthropic = path.endswith("/messages")
+        self._is_chat = path.endswith("/chat/completions")
         self._frame: JsonObject | None = None
         """The last chunk without its text, if it had nothing else to say."""
 
+    @classmethod
+    def of(cls, stream: Any) -> RawEvents:
+        return cls(stream.response.url.path)
+
     def feed(self, piece: bytes) -> Iterator[JsonObject | MoreText]:
         """Raises `ValueError` for an event that is no JSON."""
-        for _, text in self._lines.events(piece):
+        for name, text in self._lines.events(piece):
             data = text.strip()
-            self._is_done |= data.startswith("[DONE]")
-            if data and not self._is_done:
-                yield self._item(json.loads(data))
+            if self._is_anthropic and name == "error":
+                yield _error(data)
+            elif self._is_anthropic and name in ("", "ping"):
+                continue
+            elif not self._is_anthropic and data.startswith("[DONE]"):
+                self.is_done = True
+                return
+            elif data:
+                chunk = json.loads(data)
+                if self._is_chat and isinstance(chunk, dict):  # The SDK takes any object.
+                    chunk.setdefault("choices", [])
+                yield self._item(chunk)
 
     def _item(self, chunk: JsonObject) -> JsonObject | MoreText:
         last, self._frame = self._frame, None
@@ -82,6 +99,16 @@ def with_text(chunk: JsonObject, text: str) -> JsonObject:
         return {**chunk, "choices": [{**choice, "delta": {**choice["delta"], "content": text}}]}
     is_anthropic = chunk["type"] == "content_block_delta"
     return {**chunk, "delta": {**chunk["delta"], "text": text} if is_anthropic else text}
+
+
+def _error(data: str) -> JsonObject:
+    """Anthropic's SDK takes an event for an error by its name, whatever its data is."""
+    try:
+        body = json.loads(data)
+    except ValueError:
+        body = data
+    error = body.get("error") if isinstance(body, dict) else None
+    return {"type": "error", "error": error or body}
 
 
 def _only_text(chunk: JsonObject) -> str:

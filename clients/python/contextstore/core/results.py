@@ -4,11 +4,15 @@ Source of MCP's shapes: https://modelcontextprotocol.io/specification/2025-11-25
 """
 
 import json
+import re
 import reprlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence, Set, ValuesView
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
+from contextstore.core.exchange import logger
+from contextstore.core.lazy_results import ITEMS_MAX, read
 from contextstore.core.messages import JsonObject, json_value
 from contextstore.core.responses import ToolCall
 
@@ -23,10 +27,11 @@ _BLOCK_FIELDS = {
 }
 """By the type of each of MCP's content blocks, a field that it must have."""
 _FOR_THE_APP = "_meta", "meta", "annotations", "icons"
+_ADDRESS = re.compile(" at 0x[0-9a-fA-F]+(?=[>;,])")
 
 
 def result_message(call: ToolCall, output: Any) -> JsonObject:
-    """Return the message for a tool's output. Of an MCP result, the model gets only the content."""
+    """Return the message for a tool's output. Of an MCP result, the model gets no `_meta`."""
     is_error = False
     if (mcp := _mcp_result(output)) is not None:
         output, is_error = _mcp_content(mcp), bool(mcp.get("isError") or mcp.get("is_error"))
@@ -43,21 +48,34 @@ def error_message(call: ToolCall, text: str) -> JsonObject:
 
 def as_text(output: Any) -> str:
     """The tool has run, so a value that JSON lacks, such as a `Decimal`, must not fail the turn."""
-
-    def as_json(value: Any) -> Any:
-        try:
-            return json_value(value)
-        except TypeError:
-            return str(value)
-
     if isinstance(output, str):
         return output
     # It may have a cycle, or keys that are no strings.
     with suppress(TypeError, ValueError, RecursionError):
-        return json.dumps(output, default=as_json, ensure_ascii=False, separators=(",", ":"))
+        return json.dumps(output, default=_as_json, ensure_ascii=False, separators=(",", ":"))
     with suppress(RecursionError):
-        return str(output)
-    return reprlib.repr(output)  # It has "..." for the deeper levels.
+        return _ADDRESS.sub("", str(output))
+    return _ADDRESS.sub("", reprlib.repr(output))  # It has "..." for the deeper levels.
+
+
+def _as_json(value: Any) -> Any:
+    with suppress(TypeError):
+        return json_value(value)
+    if isinstance(value, Iterator):
+        return read(value)
+    if isinstance(value, Sequence | Set | ValuesView):
+        return [*islice(value, ITEMS_MAX)]
+    if _is_readable(value):
+        return str(value)
+    logger.error("A tool has returned a %s, which is no JSON and has no text.", type(value))
+    return f"[A value of the type {type(value).__name__} cannot be shown.]"
+
+
+def _is_readable(value: Any) -> bool:
+    """Whether its text is more than a description such as `<Order object at 0x7f3a>`."""
+    text = str(value)
+    is_description = text.startswith("<") and text == repr(value)
+    return not (is_description or _ADDRESS.search(text))
 
 
 def _message(call: ToolCall, output: Any, is_error: bool) -> JsonObject:
@@ -84,14 +102,33 @@ def _is_block(block: JsonObject) -> bool:
 
 
 def _mcp_content(result: JsonObject) -> str | list[JsonObject]:
-    """Return a text, or blocks if there are media. `structuredContent` repeats the content."""
+    """Return a text, or blocks if there are media."""
     blocks = [block for block in map(_mcp_block, result["content"]) if block.get("text") != ""]
     structured = result.get("structuredContent", result.get("structured_content"))
-    if not blocks and structured is not None:
-        return as_text(structured)
+    texts = [block["text"] for block in blocks if block["type"] == "text"]
+    if structured is not None and not _repeats(texts, structured):
+        blocks.append({"type": "text", "text": as_text(structured)})
     if all(block["type"] == "text" for block in blocks):
         return "\n".join(block["text"] for block in blocks)
     return blocks
+
+
+def _repeats(texts: list[str], structured: Any) -> bool:
+    """Whether the texts have all of the structured content. A server wraps a value that is no
+    object as `result`, and gives each item of a list its own text."""
+    if any(_says(text, structured) for text in texts):
+        return True
+    if not (isinstance(structured, dict) and structured.keys() == {"result"}):
+        return False
+    value = structured["result"]
+    is_list = isinstance(value, list) and 0 < len(value) == len(texts)
+    return _repeats(texts, value) or (is_list and all(map(_says, texts, value, strict=False)))
+
+
+def _says(text: str, value: Any) -> bool:
+    with suppress(ValueError, RecursionError):
+        return bool(text == value or json.loads(text) == value)
+    return False
 
 
 def _mcp_block(block: JsonObject) -> JsonObject:

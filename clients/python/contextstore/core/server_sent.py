@@ -3,13 +3,17 @@
 Source: https://html.spec.whatwg.org/multipage/server-sent-events.html#event-stream-interpretation
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 
 
 class Lines:
     """Parses the bytes of one response, which may be cut anywhere."""
 
-    def __init__(self) -> None:
+    def __init__(self, unnamed: str = "message") -> None:
+        """`unnamed` is the name that an event without one gets."""
+        self._unnamed = unnamed
+        self._is_first_line = True
         self._rest = bytearray()
         """The beginning of a line whose end has not arrived."""
         self._is_after_cr = False
@@ -20,6 +24,8 @@ class Lines:
         """Yield `(name, data)` for each event that this piece completes. Raises `ValueError` for an
         event that is not UTF-8."""
         for line in self._whole_lines(piece):
+            if self._is_first_line:
+                line, self._is_first_line = line.removeprefix(BOM_UTF8), False
             field, _, value = line.partition(b":")
             if field == b"data":
                 self._data.append(value.removeprefix(b" "))
@@ -28,8 +34,8 @@ class Lines:
             elif not line:
                 name, data = self._name, self._data
                 self._name, self._data = "", []
-                if data:
-                    yield name or "message", b"\n".join(data).decode()
+                if data or name == "error":  # Anthropic's SDK needs no data for that.
+                    yield name or self._unnamed, b"\n".join(data).decode()
 
     def _whole_lines(self, piece: bytes) -> list[bytearray]:
         if not piece:

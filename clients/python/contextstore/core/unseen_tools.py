@@ -37,7 +37,8 @@ def _refused_items(error: object, stream: object) -> list[Any] | None:
     for source in (*causes(error), stream):
         with suppress(AttributeError, RuntimeError, StopIteration, TypeError, ValueError):
             # OpenAI's error for an event of its stream has no response.
-            sent = json.loads(getattr(source, "response", source).request.content)
+            holder: Any = getattr(source, "response", source)
+            sent = json.loads(holder.request.content)
             items = next(sent[name] for name in ("messages", "input", "contents") if name in sent)
             return items if isinstance(items, list) else [items]
     return None
