@@ -354,12 +354,13 @@ def test_h11_a_whole_call_does_not_run_after_a_bad_ending(chat: Chat, reason: st
     assert sent.result(60)["ending"] == ending
 
 
-def test_an_unknown_finish_reason_after_a_text_is_kept(chat: Chat):
+def test_an_unknown_finish_reason_fails_an_answer_which_keeps_its_text(chat: Chat):
     sent = chat.send("Oslo?")
 
     chat.model().finish("Cold.", reason="never_heard")
 
-    assert sent.result(60) == ended("completed", "Cold.")
+    assert sent.result(60)["ending"] == "failed"
+    assert "Cold." in str(chat.messages()[-1]["parts"])
     assert chat.messages()[-1]["metadata"]["finish_reason"] == "never_heard"
 
 

@@ -13,8 +13,10 @@ from msgspec.structs import replace
 
 from context_windows import formats
 from context_windows.errors import InvalidInputError
+from context_windows.formats.reading.abandoned_blocks import drop_abandoned, with_declined_wrapped
 from context_windows.formats.reading.lookalikes import check_not_blank, check_spelling
 from context_windows.formats.reading.response_rest import sort_rest
+from context_windows.formats.reading.streamed_calls import join_streamed_calls
 from context_windows.formats.reading.usage import (
     COUNT_MAX,
     MODEL_CHARACTERS_MAX,
@@ -263,7 +265,7 @@ def checked_message(body: MessageBody, field: str) -> NewMessage:
     usage = parse_usage(body.usage, metadata, field) if body.usage else None
     return NewMessage(
         role=role,
-        parts=parts,
+        parts=with_declined_wrapped(parts, body.source) if len(parts) > 1 else parts,
         metadata=metadata,
         token_count=body.token_count if parts else 0,
         id=body.id,
@@ -357,6 +359,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
                 return _with_checked_source(body) if body.source is not None else body
     given = _decode_object(data, field)
     sort_rest(given)
+    drop_abandoned(given)
     options = msgspec.structs.asdict(_take_options(given, field))
     options["usage"] = take_usage(given, field)
     if format is None and _is_plain_text(given):
@@ -365,6 +368,7 @@ def parse_message(data: msgspec.Raw, format: str | None, field: str) -> MessageB
             given["role"], parts, given.get("metadata"), id=given.get("id"), **options
         )
     try:
+        join_streamed_calls(given)
         format = format or _detect_format(given)
         if format == formats.PARTS:
             if body is None:

@@ -21,6 +21,7 @@ _REASON_PATHS = (
     "response_metadata.stop_reason",
     "response_metadata.stopReason",
     "response_metadata.done_reason",
+    "response_metadata.incomplete_details.reason",
 )
 
 

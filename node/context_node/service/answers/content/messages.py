@@ -133,11 +133,6 @@ def has_content(parts: Sequence[Part]) -> bool:
     return not all(describe_part(part, 0).is_unseen() for part in parts)
 
 
-def has_text(parts: Sequence[Part]) -> bool:
-    """Whether these parts have words for the user."""
-    return any(part["type"] == "text" and part["text"].strip() for part in parts)
-
-
 def stays_open(message: NewMessage) -> bool:
     """Whether the writer will send this message again, as the AI SDK does with each tool result."""
     return message.open or bool(message.id and tool_parts.waiting_ids(message.parts))

@@ -13,10 +13,11 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers.content import calls, marks, tool_parts
-from context_node.service.answers.content.messages import has_text, stays_open
+from context_node.service.answers.content.messages import stays_open
 from context_node.service.answers.content.tool_parts import ToolPart
 from context_node.state.api.answers import Ending
 from context_node.state.api.marks import CAUSE
+from context_windows.formats.reading.abandoned_blocks import INCOMPLETE, declined_ids
 from context_windows.messages import parts as kinds
 from context_windows.preparation.new_messages import NewMessage, Part
 
@@ -27,15 +28,18 @@ model is done, and its response must have a tool call."""
 FINISH_REASONS: Final[dict[Meaning, dict[str, str]]] = {
     "failed": {
         "OpenAI": "content_filter",
-        "OpenAI's Responses": "failed cancelled in_progress queued",
-        "Anthropic": "refusal",
+        "OpenAI's Responses": "failed cancelled in_progress queued steered"
+        " reasoning_deadline_exceeded",
+        "Anthropic": "refusal schema_enforcement_failed server_timeout",
         "Gemini": "safety recitation language blocklist prohibited_content spii model_armor"
         " malformed_function_call unexpected_tool_call too_many_tool_calls malformed_response"
         " missing_thought_signature image_safety image_prohibited_content image_recitation"
-        " image_other no_image jailbreak",
+        " image_other no_image jailbreak escalation pup_limited_disabled other"
+        " finish_reason_unspecified blocked_reason_unspecified",
         "Bedrock": "content_filtered guardrail_intervened malformed_model_output"
         " malformed_tool_use",
         "Mistral, OpenRouter and the AI SDK": "error",
+        "The AI SDK": "interrupted",
         "DeepSeek": "insufficient_system_resource",
         "Z.ai": "sensitive network_error",
         "Cohere": "error_toxic timeout",
@@ -43,7 +47,8 @@ FINISH_REASONS: Final[dict[Meaning, dict[str, str]]] = {
     },
     "length": {
         "OpenAI": "length",
-        "OpenAI's Responses": "max_output_tokens incomplete",
+        "OpenAI's Responses": "max_output_tokens max_messages incomplete",
+        "Gemini": "continuation",
         "Anthropic, Gemini and Bedrock": "max_tokens model_context_window_exceeded",
         "Mistral": "model_length",
         "Cohere": "error_limit",
@@ -73,6 +78,10 @@ _WORDS: Final = {
     meaning: frozenset(" ".join(by_provider.values()).split())
     for meaning, by_provider in FINISH_REASONS.items()
 }
+
+_VAGUE: Final = "other", "FINISH_REASON_UNSPECIFIED", "BLOCKED_REASON_UNSPECIFIED"
+"""These count only if they come alone. The AI SDK has `other` for each word that it does not know,
+such as `compaction`, and gives that word too. Gemini's own `OTHER` is a failure."""
 
 FINISH_REASON: Final = "finish_reason"
 """The metadata field that keeps the provider's word, if it says more than the ending."""
@@ -120,15 +129,16 @@ def judge(
     if meaning == "calls":
         # A writer that passes on only the streamed text has lost the calls.
         has_any_call = any(kinds.part_kind(part) in _CALL_KINDS for part in parts)
-        meaning = "done" if has_any_call else "failed"
+        meaning = "done" if has_any_call or declined_ids(parts) else "failed"
     has_calls = bool(calls.open_calls((), parts) or tool_parts.waiting_ids(last.parts))
+    is_incomplete = meaning != "more" and last.metadata.get(INCOMPLETE) is True
     ending: Ending | None = None
     if meaning in ("failed", "length"):
         ending = meaning
-    elif repair.is_cut or (reasons and _has_cut_tool_part(last)):
+    elif repair.is_cut or is_incomplete or (reasons and _has_cut_tool_part(last)):
         ending = "length"
-    elif meaning is None and word and (has_calls or not has_text(parts)):
-        # An unknown word may stand for a failure. Only a text can be judged by its reader.
+    elif meaning is None and word:
+        # Providers add words for new ways to fail. The text stays, and its user can retry.
         ending = "failed"
     if word and meaning != "done" and word not in (ending, "error"):
         messages[-1] = marks.with_fields(last, {FINISH_REASON: word})
@@ -161,6 +171,7 @@ def _call_ids(messages: Sequence[NewMessage]) -> list[str]:
 def _meaning(reasons: Sequence[str]) -> tuple[Meaning | None, str]:
     """Return the worst meaning among the reasons, and the word that has it. The meaning is None if
     all words are unknown, and the word is "" if there is none."""
+    reasons = [reason for reason in reasons if reason not in _VAGUE] or reasons
     for meaning, words in _WORDS.items():
         for reason in reasons:
             if reason.lower().replace("-", "_") in words:
