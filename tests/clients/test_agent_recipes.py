@@ -55,6 +55,14 @@ def calling(*orders: str, tool: str = "track") -> Answer:
 
 DONE, OUTAGE = Answer("So.", "In Oslo."), Answer()
 
+NESTED = (
+    Answer(text="I will ask.", calls=[Call("research", {"request": "Find A."})]),
+    Answer(text="Murmuring.", calls=[Call("track", {"order": "A"})]),
+    Answer(text="The report."),
+    Answer(text="In Oslo."),
+)
+"""An agent calls a tool in which another agent speaks, and uses a tool of its own."""
+
 
 class App:
     """Two workers, each a process of its own, and their provider."""
@@ -207,6 +215,22 @@ def test_a_stop_lets_the_tool_finish_and_the_chat_goes_on(app: App, chat: Contex
     assert app.respond(chat, 1, DONE, question=asking("Well?"))["ending"] == "completed"
     assert app.tool_runs() == ["track slow"]
     assert app.times_sent("slow is in Oslo.") == 1
+
+
+@pytest.mark.parametrize("kind", ["agent", "tool"])
+def test_what_happens_inside_a_call_belongs_to_that_call(
+    app: App, chat: Context, kind: str
+) -> None:
+    code = app.recipe.code + f"agent = nesting({kind!r})"
+
+    outcome = app.respond(chat, 0, *NESTED, question=asking("Where?"), code=code, streams=True)
+    page = shown(chat)
+    app.respond(chat, 1, DONE, question=asking("Sure?"), code=code)
+
+    assert (outcome["ending"], app.tool_runs()) == ("completed", ["track A"])
+    assert "Murm" not in outcome["streamed"]
+    assert page == ["I will ask.", "tool-research output-available", "In Oslo."]
+    assert [app.times_sent(words) for words in ("Murm", "A is in", "The report.")] == [0, 0, 1]
 
 
 def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from clients.test_agent_recipes import DONE, LONG, OUTAGE, App, Recipe, calling, shown
+from clients.test_agent_recipes import DONE, LONG, NESTED, OUTAGE, App, Recipe, calling, shown
 from contextstore import Context
 from formats.provider import Answer, Call, running
 from formats.validators.processes import Command, Process
@@ -94,6 +94,17 @@ def test_the_second_turn_has_each_step_once_and_in_its_order(app: App, chat: Con
     assert [sent.count(each) for each in words] == [1] * len(words)
     assert sorted(words, key=sent.index) == [*words]
     assert app.tool_runs() == ["track A", "track B"]
+
+
+def test_what_happens_inside_a_call_belongs_to_that_call(app: App, chat: Context) -> None:
+    response = post(app, chat, "Where?", *NESTED)
+    page = shown(chat)
+    post(app, chat, "Sure?", DONE)
+
+    assert "Murm" not in response and app.tool_runs() == ["track A"]
+    before, call, after = page
+    assert (before, after) == ("I will ask.", "In Oslo.") and call.endswith("output-available")
+    assert [app.times_sent(words) for words in ("Murm", "A is in", "The report.")] == [0, 0, 1]
 
 
 def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> None:

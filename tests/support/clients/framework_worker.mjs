@@ -14,6 +14,7 @@ import { z } from "zod";
 const [framework, recipe] = process.argv.slice(2);
 const [model, instructions] = ["gpt-5.2", "You help people with their orders."];
 const schema = z.object({ order: z.string() });
+const task = z.object({ request: z.string() });
 const description = "Takes an order.";
 const note = (event) => appendFileSync(process.env.TOOL_LOG, `${event}\n`);
 
@@ -44,7 +45,10 @@ const agents = {
     const { createAgent, tool } = await import("langchain");
     const tools = [tool(track, { name: "track", description, schema })];
     const chatModel = new ChatOpenAI({ model, maxRetries: 0 });
-    return createAgent({ model: chatModel, systemPrompt: instructions, tools });
+    const inner = createAgent({ model: chatModel, tools });
+    const run = async ({ request }) => (await inner.invoke({ messages: [request] })).messages.at(-1).text;
+    const research = tool(run, { name: "research", description, schema: task });
+    return createAgent({ model: chatModel, systemPrompt: instructions, tools: [...tools, research] });
   },
   async mastra() {
     const { Mastra } = await import("@mastra/core");
@@ -56,15 +60,21 @@ const agents = {
       track: createTool({ ...common, id: "track", execute: track }),
       refund: createTool({ ...common, id: "refund", execute: refund, requireApproval: true }),
     };
+    const inner = new Agent({ id: "b", name: "B", model: `openai/${model}`, instructions, tools: { ...tools } });
+    const execute = async ({ request }) => (await inner.stream(request)).text;
+    tools.research = createTool({ id: "research", description, inputSchema: task, execute });
     const agent = new Agent({ id: "a", name: "A", model: `openai/${model}`, instructions, tools });
     const mastra = new Mastra({ agents: { agent }, storage: new InMemoryStore(), logger: false });
     return mastra.getAgent("agent");
   },
   async openai_agents() {
-    const { Agent, setTracingDisabled, tool } = await import("@openai/agents");
+    const { Agent, run, setTracingDisabled, tool } = await import("@openai/agents");
     setTracingDisabled(true);
     const tools = [tool({ name: "track", description, parameters: schema, execute: track })];
-    return new Agent({ name: "Support", model, instructions, tools });
+    const inner = new Agent({ name: "Clerk", model, tools });
+    const execute = async ({ request }) => (await run(inner, request)).finalOutput;
+    const research = tool({ name: "research", description, parameters: task, execute });
+    return new Agent({ name: "Support", model, instructions, tools: [...tools, research] });
   },
 };
 

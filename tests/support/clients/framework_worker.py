@@ -74,7 +74,14 @@ def pydantic_ai(model: str, fits: bool) -> App:
     async def run_with_adapter(store: AsyncStore, chat_id: str) -> None:
         await agent.run("Where?", capabilities=[ContextStoreHistory(chat_id, store)])
 
-    return App({"agent": agent}, ask_alone, run_with_adapter)
+    def nesting(_: str) -> Any:
+        async def research(request: str) -> str:
+            """Find something out."""
+            return str((await agent.run(request)).output)
+
+        return Agent(agent.model, tools=[research])
+
+    return App({"agent": agent, "nesting": nesting}, ask_alone, run_with_adapter)
 
 
 def langgraph(model: str, fits: bool) -> App:
@@ -130,8 +137,30 @@ def langgraph(model: str, fits: bool) -> App:
         options: Any = {"subagents": [clerk], "interrupt_on": {"refund": True}}
         return create_deep_agent(chat_model, tools, checkpointer=saver, **options)
 
+    def nesting(kind: str) -> Any:
+        from langgraph.graph import START, MessagesState, StateGraph
+        from langgraph.prebuilt import ToolNode, tools_condition
+
+        async def research(request: str) -> str:
+            """Find something out."""
+            return str((await agent.ainvoke({"messages": [request]}))["messages"][-1].text)
+
+        async def think(state: MessagesState) -> Any:
+            return {
+                "messages": [await chat_model.bind_tools([research]).ainvoke(state["messages"])]
+            }
+
+        graph = StateGraph(MessagesState).add_edge(START, "think")
+        if kind == "agent":
+            return graph.add_node("think", create_agent(chat_model, [research])).compile()
+        graph.add_node(think).add_node("act", ToolNode([research])).add_edge("act", "think")
+        graph.add_conditional_edges(
+            "think", tools_condition, {"tools": "act", "__end__": "__end__"}
+        )
+        return graph.compile()
+
     names = {"agent": agent, "asking": asking_graph(), "summarizing": summarizing}
-    names["delegating"] = delegating
+    names |= {"delegating": delegating, "nesting": nesting}
     return App(names, ask_alone, run_with_adapter)
 
 
@@ -175,14 +204,26 @@ def openai_agents(model: str, fits: bool) -> App:
     async def run_with_adapter(store: AsyncStore, chat_id: str) -> None:
         await Runner.run(agent, "Where?", session=ContextStoreSession(chat_id, store))
 
-    return App({"agent": agent, "options": {"run_config": config}}, ask_alone, run_with_adapter)
+    def nesting(_: str) -> Any:
+        @function_tool
+        async def research(request: str) -> str:
+            """Find something out."""
+            run = Runner.run_streamed(agent, request)
+            async for _ in run.stream_events():
+                pass
+            return str(run.final_output)
+
+        return Agent("Outer", model=model, tools=[research])
+
+    names = {"agent": agent, "options": {"run_config": config}, "nesting": nesting}
+    return App(names, ask_alone, run_with_adapter)
 
 
 def google_adk(model: str, fits: bool) -> App:
     from google.adk.agents import LlmAgent, SequentialAgent
     from google.adk.agents.run_config import RunConfig, StreamingMode
     from google.adk.runners import InMemoryRunner
-    from google.adk.tools import LongRunningFunctionTool
+    from google.adk.tools import AgentTool, LongRunningFunctionTool
     from google.genai import types
 
     from contextstore.frameworks.google_adk import ContextStoreSessionService
@@ -210,7 +251,18 @@ def google_adk(model: str, fits: bool) -> App:
         checker = LlmAgent(name="checker", model=model)
         return SequentialAgent(name="workflow", sub_agents=[agent, checker])
 
-    return App({"agent": agent, "workflow": workflow}, ask_alone, run_with_adapter)
+    def nesting(kind: str) -> Any:
+        inner: Any = {"name": "research", "description": "Finds out.", "model": model}
+        if kind == "agent":
+            clerk = LlmAgent(**inner, tools=[track], mode="single_turn")
+            return LlmAgent(name="outer", model=model, sub_agents=[clerk])
+        return LlmAgent(
+            name="outer", model=model, tools=[AgentTool(LlmAgent(**inner, tools=[track]))]
+        )
+
+    return App(
+        {"agent": agent, "workflow": workflow, "nesting": nesting}, ask_alone, run_with_adapter
+    )
 
 
 APPS = {each.__name__: each for each in (pydantic_ai, langgraph, openai_agents, google_adk)}
@@ -229,8 +281,10 @@ async def do(store: AsyncStore, job: dict[str, Any]) -> dict[str, Any]:
     question = Decision(*job["decision"]) if "decision" in job else job["question"]
     chat = store.context(job["chat"], model=model)
     reply = await chat.respond(question, names[job.get("ask", "ask")], format=job["format"])
+    streamed = b"".join([chunk async for chunk in reply.sse()]) if "streams" in job else None
     answer = await reply.result()
     return {
+        **({} if streamed is None else {"streamed": streamed.decode()}),
         "text": answer.text,
         "ending": answer.ending,
         "error": answer.error and repr(answer.error),

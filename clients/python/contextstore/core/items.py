@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -103,9 +104,13 @@ def is_candidate(item: Any) -> bool:
     return hasattr(item, "content") and hasattr(item, "grounding_metadata")
 
 
-def items_in(candidate: Any) -> list[Any]:
+def items_in(candidate: Any, running: Sequence[str] = ()) -> list[Any]:
     """Return a candidate as other items: the texts of a partial one, or else its whole message.
-    Raises `FrameworkError` if it only reports an error."""
+    Of an event inside one of the calls `running`, only the usage counts. Raises `FrameworkError` if
+    it only reports an error."""
+    # ADK runs an agent that is a tool on a branch such as `clerk@CALL_ID`.
+    if any(f"@{id}." in f"{_field(candidate, 'branch')}." for id in running):
+        return [] if _field(candidate, "partial") else _usage_in(candidate)
     parts = _field(candidate.content, "parts") or []
     if _field(candidate, "partial"):
         return [Reasoning(each.text) if each.thought else each.text for each in parts if each.text]
@@ -118,6 +123,19 @@ def items_in(candidate: Any) -> list[Any]:
         error = {"code": word_of(code), "message": _field(candidate, "error_message")}
         raise FrameworkError(json.dumps(error))
     return []
+
+
+def _usage_in(candidate: Any) -> list[Any]:
+    if (used := _field(candidate, "usage_metadata")) is None:
+        return []
+    thought = used.thoughts_token_count or 0
+    usage = Usage(
+        used.prompt_token_count or 0,
+        (used.candidates_token_count or 0) + thought,
+        cache_read_tokens=used.cached_content_token_count or 0,
+        reasoning_tokens=thought,
+    )
+    return [usage]
 
 
 def is_response(item: Any) -> bool:

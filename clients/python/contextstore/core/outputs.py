@@ -56,6 +56,9 @@ class Output:
         self._chunks: Chunks | None = None
         """The model's response so far, since the last whole message."""
         self._has_sdk_chunks = False
+        self._said_in_call: list[str | Reasoning] = []
+        """The words since a call that has no result. Unless they end the run, they are those of a
+        model inside its tool."""
         self._ui: UiParts | None = None
         self._marks_steps = False
         """Whether the UI chunks have had a `start-step`."""
@@ -155,10 +158,12 @@ class Output:
                 yield from self._add_ui_chunk(chunk)
         elif self._ui is not None:
             self._check_keep_alive(item)
+        elif self._turn.open_calls and isinstance(item, str | Reasoning):
+            self._said_in_call.append(item)
         elif isinstance(item, Reasoning):
             yield from self._add_text(self._turn.draft.last_text("reasoning"), item.text)
         elif is_candidate(item):
-            for each in items_in(item):
+            for each in items_in(item, [call.id for call in self._turn.open_calls]):
                 yield from self._add(each)
         elif is_message(item):
             yield from self._add_messages(item)
@@ -227,6 +232,7 @@ class Output:
         earlier = [Draft(data).message()] if data else []
         messages = [*turn.draft.held, *earlier, *messages]
         self._chunks, self._has_sdk_chunks, self._has_stored = None, False, True
+        self._said_in_call = []
         if has_more:
             stored_count = len(turn.messages)
             yield from turn.add_step(messages, self._reasons)
@@ -248,6 +254,8 @@ class Output:
 
     def _finish_messages(self) -> Steps[None]:
         turn, draft = self._turn, self._turn.draft
+        if last_words := "".join(item for item in self._said_in_call if isinstance(item, str)):
+            draft.last_text("text")["text"] += last_words
         messages = [*draft.held, draft.message()] if draft.parts else draft.held
         if turn.state != "running":
             return
