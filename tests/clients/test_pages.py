@@ -17,6 +17,7 @@ import pytest
 from contextstore import ChatRequest, Conflict, Context, Decision, InvalidRequest, Store, Window
 from contextstore.core import pages
 from contextstore.core.server_sent import Lines
+from support.machine.waiting import wait_until
 from support.nodes.processes import three_nodes
 from support.pages.tabs import URL, Tab, after_event, chunks_in, outline, read_page, rebuilt
 
@@ -357,6 +358,41 @@ def test_an_approval_from_use_chat_runs_the_tool_once(chat: Context) -> None:
     assert outline(first) == outline(second) == ["tool-track output-available", "Re: Oslo"]
     assert chat.info().last_seq == 4
     assert post(chat, question, first)["last"] == {"type": "finish", "finishReason": "interrupted"}
+
+
+@pytest.mark.slow
+def test_a_decision_is_taken_while_another_call_of_its_step_runs(chat: Context) -> None:
+    is_decided = threading.Event()
+
+    def framework(window: Window[Any]) -> Iterator[Json]:
+        if len(window.messages) == 1:
+            for id in "slow", "pay":
+                yield {
+                    "type": "tool-input-available",
+                    "toolCallId": id,
+                    "toolName": id,
+                    "input": {},
+                }
+            yield {"type": "tool-approval-request", "toolCallId": "pay", "approvalId": "1"}
+            assert is_decided.wait(30)
+            yield {"type": "tool-output-available", "toolCallId": "slow", "output": "Oslo"}
+        else:
+            yield {"type": "text-start", "id": "1"}
+            yield {"type": "text-delta", "id": "1", "delta": "Not paid."}
+
+    chat.respond(asked("q", "Pay"), framework, format="ai-sdk")
+    wait_until(lambda: "tool-pay approval-requested" in shown(chat)[-1], "the page to ask")
+    answer = read_page(chat)["messages"][-1]
+    answer["parts"][-1] |= {
+        "state": "approval-responded",
+        "approval": {"id": "1", "approved": False},
+    }
+
+    reply = chat.respond(ChatRequest({"message": answer}), framework, format="ai-sdk")
+    is_decided.set()
+
+    assert reply.result().ending == "completed"
+    assert shown(chat)[-1] == ["tool-slow output-available", "tool-pay output-denied", "Not paid."]
 
 
 def test_a_tab_that_was_opened_in_a_pause_sees_the_approved_call_run(chat: Context) -> None:

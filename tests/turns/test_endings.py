@@ -274,7 +274,7 @@ async def test_the_retry_of_a_regeneration_stays_that_answer(chat: Chat) -> None
 
 
 @in_virtual_time
-async def test_a_retry_may_pass_a_message_that_its_page_does_not_show(chat: Chat) -> None:
+async def test_a_retry_may_pass_a_note_of_the_app(chat: Chat) -> None:
     states = []
     for role in "system", "assistant":
         each = Chat(chat.http, chat.node, role)
@@ -284,7 +284,7 @@ async def test_a_retry_may_pass_a_message_that_its_page_does_not_show(chat: Chat
         states.append((await each.ask("A", token="B"))["state"])
         assert "A note" in await each.page()
 
-    assert states == ["running", "failed"]
+    assert states == ["running", "running"]
 
 
 @in_virtual_time

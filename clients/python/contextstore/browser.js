@@ -651,7 +651,9 @@ var LivePage = class {
     await this.post({ message: { ...answer, parts: answer.parts.with(index, decided) } });
     const newest = await this.read("").catch(() => EMPTY);
     const stored = newest.messages.find((each) => each.id === answer.id)?.parts[index];
-    if (stored && callState(stored) === "denied" === approved) {
+    const state = stored ? callState(stored) : "asking";
+    if (state === "cancelled" && approved) throw new RouteError("This call was cancelled.");
+    if (state !== "asking" && state !== "cancelled" && state === "denied" === approved) {
       throw new RouteError(`This call was already ${approved ? "denied" : "approved"}.`);
     }
   };

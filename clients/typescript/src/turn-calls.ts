@@ -110,7 +110,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     const again = { ...body, retry: false, wait_s: WAIT_S };
     const isBusy = () => step.state === "running" && !step.token && !body.follow;
     while (step.state === "waiting" || isBusy()) {
-      if (body.follow && (worker.handsOver || worker.isClosed)) break;
+      if (body.answer && (worker.handsOver || worker.isClosed)) break;
       step = await this.patiently(again, () => this.begin(again, {}, window)).catch((error) => {
         if (!(error instanceof NotFound)) throw error; // The chat was purged during the wait.
         return { state: (this.state = "stopped"), messages: [] };

@@ -6,6 +6,7 @@ import { test } from "node:test";
 
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport, jsonSchema, streamText } from "ai";
+import { MockLanguageModelV4 } from "ai/test";
 import { follow, openChat, respond, resume, stop } from "contextstore-client/ai-sdk";
 import { callState } from "contextstore-client/browser";
 import { useLiveChat } from "contextstore-client/react";
@@ -181,6 +182,70 @@ for (const [formTools, state] of [
     await until(() => reloaded.current.messages[0].metadata.rating && callState(call()) === state);
   });
 }
+
+function newGate() {
+  let open = () => {};
+  const promise = new Promise((done) => (open = () => done(undefined)));
+  return { promise, open };
+}
+
+/** A model that speaks, and calls these tools once `gate` has resolved. */
+function callingLater(/** @type {Promise<void>} */ gate, /** @type {string[]} */ ...names) {
+  const usage = { inputTokens: { total: 1 }, outputTokens: { total: 1 } };
+  async function* parts() {
+    yield { type: "text-start", id: "1" };
+    yield { type: "text-delta", id: "1", delta: "One moment." };
+    yield { type: "text-end", id: "1" };
+    await gate;
+    for (const toolName of names)
+      yield { type: "tool-call", toolCallId: toolName, toolName, input: "{}" };
+    yield { type: "finish", finishReason: { unified: "tool-calls" }, usage };
+  }
+  const stream = () => /** @type {any} */ (ReadableStream).from(parts());
+  return new MockLanguageModelV4({ doStream: async () => ({ stream: stream() }) });
+}
+
+test("a browser's call that is made after the connection broke is ended", async (context) => {
+  const [chat, gate] = [newChat(), newGate()];
+  const tab = await openTab(context, chat, callingLater(gate.promise, "place"));
+  tab.current.sendMessage({ text: "Where am I?" });
+  await tab.shows(["Where am I?", "One moment."], "streaming");
+
+  tab.network.cut();
+  await until(() => tab.current.messages[1]?.metadata?.stored);
+  gate.open();
+
+  await until(async () => (await chat.info()).turn?.state === "stopped");
+});
+
+test("another device ends a browser's call that was made when no page was left", async (context) => {
+  const [chat, gate] = [newChat(), newGate()];
+  const message = { id: "q", role: "user", parts: [{ type: "text", text: "Where am I?" }] };
+  const model = callingLater(gate.promise, "place");
+  const ask = (/** @type {any} */ window) => streamText({ model, ...window });
+  const response = await respond(chat, /** @type {any} */ ({ message }), ask, { tools });
+  await response.body?.cancel();
+  await until(async () => JSON.stringify(await chat.page()).includes("One moment."));
+  gate.open();
+  await until(async () => (await chat.info()).turn?.state === "paused");
+
+  await openTab(context, chat);
+
+  await until(async () => (await chat.info()).turn?.state === "stopped");
+});
+
+test("a note of the app does not keep a page from retrying a broken answer", async (context) => {
+  const chat = newChat();
+  const turn = await chat.turn({ id: "q", role: "user", content: "Oslo?" });
+  await turn.fail(new Error("Down.")).catch(() => {});
+  await chat.append({ role: "assistant", content: "We are back." });
+  const tab = await openTab(context, chat, mockModel(["Cold."]));
+  await until(() => tab.current.messages.length === 3);
+
+  await tab.current.regenerate();
+
+  await tab.shows(["Oslo?", "Cold.", "We are back."]);
+});
 
 test("edits, ratings, erasures and a delete reach every tab", async (context) => {
   const [chat, model] = [newChat(), mockModel(["Cold.", "Warm."])];

@@ -301,6 +301,8 @@ class RandomChat:
         windows.has_kept |= any(each.is_kept and each.tool_parts for each in new.messages)
         for writer, seq, window in sent.windows:
             windows.check_any(window, old, new, f"the window of {writer.token}")
+            if windows.may_inherit_trial and "is left out of this chat" in str(window):
+                windows.tried.add(writer.question)
             if sent.is_alone and not turns.has_strays:
                 windows.check_turn(writer, seq, window, new, self.questions, turns.origins)
             if not is_whole(window) or writer.question in windows.tried:

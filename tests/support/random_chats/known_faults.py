@@ -25,9 +25,6 @@ KNOWN_FAULTS = {
     "a model reads somebody else's later question that was stopped": Fault(
         96, r"SENDER: .* has the stopped .* of somebody else"
     ),
-    "a result that is sent again after a turn was given up is stored twice": Fault(
-        None, r"ONCE: zr\d+x is on a branch twice"
-    ),
     "a window that is rebuilt after a summary lacks messages": Fault(
         None, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
     ),

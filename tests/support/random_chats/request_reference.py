@@ -301,7 +301,7 @@ class RequestReference:
         if old.state == "waiting" and old.view["turn"]["id"] == id and "regenerate" not in body:
             require(has_turn or told["state"] == "abandoned", "DUE", f"{about} waits, but is next")
         is_retry = body.get("retry", "wait_s" not in body) and not old.is_busy
-        if is_retry and id == old.broken_turn and old.turn_seq == old.head:
+        if is_retry and id == old.broken_turn:
             is_plain = not any(at.is_hidden or at.regeneration for at in old.page)
             require(has_turn or not is_plain, "DUE", f"{about} does not retry a broken answer")
 

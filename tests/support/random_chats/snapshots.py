@@ -219,8 +219,15 @@ class Snapshot:
 
     @property
     def broken_turn(self) -> str | None:
-        """The turn whose broken answer ends the page, if any."""
-        return self.page[-1].turn if self.page and self.page[-1].ending in BROKEN else None
+        """The newest turn, if its answer is broken, and only the app's notes follow it."""
+        said = [message for message in self.page if message.turn or message.question]
+        is_newest = bool(said) and said[-1].seq == self.turn_seq and not self.has_tombstones
+        ends_page = bool(self.page) and self.page[-1].seq == self.turn_seq
+        return (
+            said[-1].turn
+            if said and (is_newest or ends_page) and said[-1].ending in BROKEN
+            else None
+        )
 
     def path(self, seq: int) -> list[Message]:
         path = []

@@ -48,6 +48,8 @@ class WindowReference:
     """The questions that have asked for no turn, so that any turn of their sender may read them."""
     tried: set[str] = field(default_factory=set)
     """The questions whose turns may leave out what a provider has refused."""
+    may_inherit_trial: bool = False
+    """Whether a failed turn may have left its trial to another."""
     was_rebuilt: bool = False
     has_kept: bool = False
     """Whether it has the calls of a withdrawn answer."""

@@ -8,6 +8,7 @@ from dataclasses import astuple
 from typing import TYPE_CHECKING, Any
 
 from support.random_chats.call_reference import Call
+from support.random_chats.provider import FILTER
 from support.random_chats.rounds import Origin, Writer
 from support.random_chats.rules import Broken, require
 from support.random_chats.snapshots import (
@@ -31,6 +32,12 @@ LIVE, TAKEOVERS = "/v1/live", "/v1/takeovers"
 
 WAIT_S = 1 / 1024
 """How long a poll waits. A power of two leaves no rounding error for virtual time to stall on."""
+
+DECLINED = [
+    {"type": "tool_use", "id": "declined", "name": "declined", "input": {}},
+    {"type": "fallback", "from": {"model": "one"}, "to": {"model": "another"}},
+]
+"""The beginning of a response in which another model has taken over."""
 
 REFUSALS = ["version_conflict", "context_not_found", "message_not_found", "context_tombstoned"]
 """An erased or cleared question cannot be answered, and a purged one cannot be found."""
@@ -382,6 +389,12 @@ class Worker:
         assert self.writer and self._refusal and self._window
         refusal, window, provider = self._refusal, self._window, self._chat.provider
         self._refusal = None
+        if refusal is FILTER and self._chat.happens("unseen tools", 0.2):
+            # It cannot ask again, so a later turn may begin with a trial.
+            self._chat.references.windows.may_inherit_trial = True
+            await self._write({"ending": "failed", "refusal": refusal})
+            provider.refused.update(self._answered() if self._ending == "failed" else ())
+            return
         if not (told := await self._write({"refusal": refusal}, reads=True, is_refused=True)):
             return
         provider.check_remedy(self.writer, refusal, window, told)
@@ -424,6 +437,8 @@ class Worker:
         calls, reason = self._make_calls()
         made = [ModelCall(at.id, at.word, at.arguments, at.needs_approval) for at in calls]
         messages = self._output.tool_step(self._text, made)
+        if self._output.format == "anthropic" and self._chat.happens("fallbacks", 0.15):
+            messages[0]["content"][:0] = DECLINED
         self._text, self._shown, self._window = "", None, None
         self._show_steps(messages)
         body = {"messages": messages, "finish_reason": reason}
@@ -578,6 +593,7 @@ class Worker:
         if "error" in told:
             self._note_end(told["details"]["state"])
             return None
+        require('"declined"' not in json.dumps(told), "ONCE", "a declined call is stored")
         state = told["state"]
         self._writes += [(body, key)] if words or "start" in body else []
         is_answer = state in ("completed", "length") and not of_kind(words, "cr")

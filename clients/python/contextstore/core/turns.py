@@ -117,6 +117,8 @@ class TurnCalls:
         """The answer's parts that name its passages."""
         self._repeat: tuple[JsonObject, WindowRead | None] = {}, None
         """The request with which a worker asks whether its turn has come."""
+        self._early_decision: tuple[JsonObject, WindowRead | None, JsonObject] | None = None
+        """A page's request that has to be sent again when the running turn has paused."""
 
     @property
     def state(self) -> str:
@@ -148,6 +150,8 @@ class TurnCalls:
         yield from self._begin(body, read, query)
         if "takeover" in body and self.lease.role == "waiting":  # Another worker was faster.
             self.lease.role = "left"
+        if self.state == "waiting" and _is_posted_answer(body):
+            self._early_decision = body, read, query
         # A worker that waits may begin the next turn, but it never retries one.
         poll = {name: body[name] for name in _POLL_FIELDS if name in body}
         named = body.get("question", self.question_seq)
@@ -164,6 +168,9 @@ class TurnCalls:
                 yield from self._patiently(partial(self._begin, *self._repeat), self._repeat[0])
             except NotFound:  # The chat was purged during the wait.
                 self._note({"state": "stopped", "messages": []})
+        if self._early_decision is not None and self.state == "paused":
+            self.lease.role = "waiting"
+            yield from self._begin(*self._early_decision)
         if self.lease.role == "waiting":
             self.lease.role = "left"
         yield from self.heartbeat.keep_alive()
@@ -532,6 +539,10 @@ class TurnCalls:
         if hidden := response.get("hidden"):
             self.hidden += tuple(hidden)
             logger.warning("The provider refuses the messages %s of %s.", hidden, self.path)
+
+
+def _is_posted_answer(body: JsonObject) -> bool:
+    return "request" in body and body["request"]["message"].get("role") == "assistant"
 
 
 def _to_send_again(stored: JsonObject) -> JsonObject:

@@ -35,7 +35,7 @@ import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { ErrorMasks } from "./error-masks.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
-import { approvedIds, markOf, storable, without } from "./forms.js";
+import { approvedIds, markOf, storable, UNRECEIVED, without } from "./forms.js";
 import { ENDING, MARKS, OUTCOMES } from "./marks.js";
 import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
 import { findPassages, type Passages } from "./passages.js";
@@ -259,7 +259,9 @@ async function start<TOOLS extends ToolSet>(
         if_busy: options.ifBusy,
         name: options.name,
       };
-  const first = await turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
+  const begin = () => turn.begin({ ...named, ...body }, { create: true, ...WINDOW }, WINDOW);
+  const sent = posted.message ?? posted.messages?.at(-1);
+  const first = await begin();
   // After a purge, another user may take the id. The page must not get that user's answer.
   context.incarnation ??= first.incarnation;
   chat.seen.askedIn &&= context.incarnation;
@@ -268,7 +270,7 @@ async function start<TOOLS extends ToolSet>(
     const position = takeover ? undefined : first.position;
     if (!step.token) return { stream: await followed(context, position) };
     return inAnswerSpan(turn, async () => {
-      const begun = await begunAt(turn, step, id, posted.message ?? posted.messages?.at(-1));
+      const begun = await begunAt(turn, step, id, sent);
       return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
     });
   };
@@ -277,7 +279,14 @@ async function start<TOOLS extends ToolSet>(
 
   // The question is stored, so the response begins now. The wait may outlast any proxy's timeout.
   const again = { question: first.question_seq, ...body };
-  const answering = turn.wait(first, again, WINDOW).then(
+  // A decision that comes while another call runs is sent again when the turn has paused.
+  const waited =
+    sent?.role === "assistant"
+      ? turn
+          .wait(first, { ...again, follow: false }, WINDOW)
+          .then((step) => (step.state === "paused" || step.state === "running" ? begin() : step))
+      : turn.wait(first, again, WINDOW);
+  const answering = waited.then(
     async (step): Promise<Answering> =>
       step.state === "waiting" ? { stream: streamOf(HANDED_OVER) } : answer(step),
     async (error): Promise<Answering> => {
@@ -444,7 +453,7 @@ async function begunAt(
   const shown = sent?.role === "assistant" ? sent : undefined;
   const draft = { id: shown?.id ?? id, role: "assistant", parts, metadata } as UIMessage;
   // The outcomes belong to the parts, which each save has again.
-  const answer = without(draft, ...MARKS.filter((name) => name !== OUTCOMES));
+  const answer = without(draft, UNRECEIVED, ...MARKS.filter((name) => name !== OUTCOMES));
   const window = await windowOf(turn, step);
   // The window shows denied calls as finished. Undo that, because the browser is only told if the
   // SDK finishes them itself. The window also renames a call that has an earlier one's id, but the

@@ -2,6 +2,7 @@
 
 import { getToolName, isToolUIPart } from "ai";
 import { InvalidRequest } from "../errors.js";
+import { ToolError } from "../failures.js";
 import { warnOnce } from "../settings.js";
 import type { TurnCalls } from "../turn-calls.js";
 import type { AnswerReader } from "./answer-reader.js";
@@ -51,6 +52,8 @@ export class CallStarts {
       const shared = (this.starting ??= { named: { start: [], running: [] }, saved: this.save() });
       shared.named[field].push(id);
       this.failUnless(await shared.saved);
+      if (this.runs.declined.has(id))
+        throw new ToolError("This call was not run, because its model has declined.");
       if (this.refused.delete(id) && !this.signal.aborted) return false;
     } else if (!this.signal.aborted) {
       warnOnce("A tool runs unrecorded, because respond does not get the model's stream.");
@@ -60,7 +63,7 @@ export class CallStarts {
     return true;
   }
 
-  /** Make a write. Repeat it without the calls whose tool has come to need an approval. */
+  /** Make a write. Repeat it without the calls that are declined, or now need an approval. */
   async withoutRefused<T>(
     fields: Partial<Named>,
     write: (fields: object) => Promise<T>,
@@ -68,10 +71,12 @@ export class CallStarts {
     try {
       return await write(fields);
     } catch (error) {
-      const undecided: string[] = error instanceof InvalidRequest ? error.details.undecided : [];
-      if (!undecided?.length || !fields.start?.length) throw error;
+      const { undecided = [], declined = [] } =
+        error instanceof InvalidRequest ? error.details : {};
+      const start = fields.start?.filter((id) => ![...undecided, ...declined].includes(id));
+      if (start?.length === fields.start?.length) throw error;
       for (const id of undecided) this.refused.add(id);
-      const start = fields.start.filter((id) => !undecided.includes(id));
+      for (const id of declined) this.runs.declined.add(id);
       return this.withoutRefused({ ...fields, start }, write);
     }
   }

@@ -1,6 +1,7 @@
 /** Helpers for storing `useChat` messages. */
 
 import { isToolUIPart, type UIMessage } from "ai";
+import { ENDING } from "./marks.js";
 
 type Part = UIMessage["parts"][number];
 
@@ -10,6 +11,16 @@ export function without(message: UIMessage, ...names: string[]): UIMessage {
   if (typeof metadata !== "object" || !metadata) return message;
   const kept = Object.entries(metadata).filter(([name]) => !names.includes(name));
   return kept.length ? { ...others, metadata: Object.fromEntries(kept) } : others;
+}
+
+/** The metadata field of a paused answer whose calls were made when its page had gone. */
+export const UNRECEIVED = "unreceived";
+
+/** The message with the newest answer. The app may have added notes behind it. */
+export function newestAnswer<M extends UIMessage>(messages: M[]): M | undefined {
+  const since = messages.slice(messages.findLastIndex(({ role }) => role === "user") + 1);
+  const isAnswer = (message: M) => markOf(message, ENDING) || message.parts.some(isWaiting);
+  return since.findLast(isAnswer) ?? messages.at(-1);
 }
 
 /** A field of a message's metadata. */

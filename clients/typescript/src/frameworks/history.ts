@@ -30,6 +30,8 @@ export interface Stored {
   siblings?: number[];
   /** Set if `hide` or `clear` has hidden the message from the model. */
   hidden?: true;
+  /** Set if it waits for a browser's tool, but its page had gone when the call was made. */
+  unreceived?: true;
 }
 
 /** The newest messages of a chat and its state, as docs/api/streams.md describes them. */

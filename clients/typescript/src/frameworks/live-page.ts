@@ -151,10 +151,13 @@ export class LivePage<M extends UIMessage = UIMessage> {
     const decided = { ...call, state: "approval-responded", approval: { id, approved } };
     await this.checkAccess();
     await this.post({ message: { ...answer, parts: answer.parts.with(index, decided) } });
-    // The store ignores a second decision, so only the stored call tells which has counted.
+    // The store ignores a second decision, so only the stored call tells which has counted. While
+    // another call of the step runs, the server keeps the decision, and the call is still asking.
     const newest = await this.read("").catch(() => EMPTY as ChatPage);
     const stored = newest.messages.find((each) => each.id === answer.id)?.parts[index];
-    if (stored && (callState(stored as Call) === "denied") === approved) {
+    const state = stored ? callState(stored as Call) : "asking";
+    if (state === "cancelled" && approved) throw new RouteError("This call was cancelled.");
+    if (state !== "asking" && state !== "cancelled" && (state === "denied") === approved) {
       throw new RouteError(`This call was already ${approved ? "denied" : "approved"}.`);
     }
   };

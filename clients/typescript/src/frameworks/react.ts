@@ -9,7 +9,7 @@
 import type { ChatStatus, UIMessage } from "ai";
 import { useCallback, useEffect, useMemo, useRef, useState } from "react";
 import { checkOptions } from "../options.js";
-import { markOf } from "./forms.js";
+import { markOf, newestAnswer } from "./forms.js";
 import { ENDING, STORED, UNFINISHED } from "./marks.js";
 import type { ChatPage } from "./history.js";
 import { hasUnsentDecisions, merged } from "./own-messages.js";
@@ -85,6 +85,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
   );
   if (!isAsking) idleTurn.current = live.turn;
 
+  // It has to see the page's own messages before the stored ones replace them.
+  useBrowserCalls(url, chat, { ...live, isCurrent }, formTools);
   useEffect(() => {
     keepQuestions(page, chat.messages, known);
     const { id } = chat.messages.findLast(({ role }) => role === "user") ?? {};
@@ -111,7 +113,6 @@ export function useLiveChat<Chat extends ChatHelpers>(
     });
     if (isCurrent && hasFailed && hasRecovered(page.state, failed)) chat.clearError();
   }, [live.messages, live.turn, pending, isCurrent, chat.error]);
-  useBrowserCalls(url, chat, { ...live, isCurrent }, formTools);
 
   const loadOlder = async () => {
     const older = await live.loadOlder();
@@ -160,6 +161,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
       if (question) page.typed.keep(question);
       const obstacle = (question || mayBeOutdated) && (await sends.obstacle());
       if (obstacle) return question && page.typed.markUnsent(question.message.id, obstacle);
+      // `useChat` would take a note of the app for the answer. The store keeps such notes.
+      if (!question && !request?.messageId) chat.setMessages(withoutLastNotes);
       if (!question || page.typed.isWanted(question.message)) await chat.regenerate(request);
     },
     [page],
@@ -181,7 +184,8 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const { isOffline } = live;
   const hasOlder = live.previous !== null;
   const isLoading = !isCurrent && !isAsking && !live.messages.length;
-  const canGoOn = status === "ready" && Boolean(last) && markOf(last, ENDING) === "step_limit";
+  const answer = newestAnswer(chat.messages);
+  const canGoOn = status === "ready" && Boolean(answer) && markOf(answer, ENDING) === "step_limit";
   const typed = {
     unsent,
     discard: page.discard,
@@ -207,6 +211,10 @@ function keepQuestions(page: LivePage, shown: UIMessage[], known: WeakSet<UIMess
   }
 }
 
+function withoutLastNotes(shown: UIMessage[]): UIMessage[] {
+  return shown.slice(0, shown.indexOf(newestAnswer(shown)!) + 1);
+}
+
 function isRunning({ turn, messages }: ChatPage): boolean {
   const needsWorker = turn?.state === "running" || turn?.state === "waiting";
   return needsWorker || messages.some((each) => markOf(each, UNFINISHED));
@@ -217,7 +225,7 @@ function hasRecovered(
   page: LiveState,
   { last, turn }: { last?: UIMessage; turn: ChatPage["turn"] },
 ): boolean {
-  const newest = page.messages.at(-1);
+  const newest = newestAnswer(page.messages);
   if (!last || !newest || ["failed", "abandoned"].includes(markOf(newest, ENDING))) return false;
   const stored = page.messages.find(({ id }) => id === last.id);
   if (last.role === "assistant") return Boolean(stored) && !hasUnsentDecisions(stored!, last);

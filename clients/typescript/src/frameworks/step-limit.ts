@@ -4,7 +4,7 @@ import { getToolName, type UIMessage } from "ai";
 import { isWaiting, lastCalls } from "./forms.js";
 
 /** The SDK's finish reasons whose meaning the node decides. */
-const BROKEN = ["length", "error", "content-filter"];
+const BROKEN = ["length", "error", "content-filter", "interrupted"];
 
 /**
  * Whether an answer ends with results that its model has not read.

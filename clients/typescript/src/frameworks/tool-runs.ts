@@ -17,7 +17,7 @@ import {
 import { ToolError } from "../failures.js";
 import { asJson } from "../refused-results.js";
 import { TOOL_FAILED } from "./error-masks.js";
-import { isWaiting } from "./forms.js";
+import { isWaiting, lastCalls } from "./forms.js";
 import { type ToolResult, UnguardedRuns } from "./unguarded-runs.js";
 
 /** What the runs need of the answer that they belong to. */
@@ -46,6 +46,15 @@ export class ToolRuns {
   private runningCount = 0;
   /** The calls that the SDK would have run, although they need an approval. */
   private readonly held = new Set<string>();
+
+  /** The calls that a model has made before it declined, and another took over. They never run. */
+  readonly declined = new Set<string>();
+
+  /** Whether an answer's last step has calls, but only declined ones. */
+  endsWithDeclined(answer: UIMessage): boolean {
+    const calls = lastCalls(answer);
+    return calls.length > 0 && calls.every(({ toolCallId }) => this.declined.has(toolCallId));
+  }
 
   get hasHeldCalls(): boolean {
     return this.held.size > 0;
@@ -108,6 +117,9 @@ export class ToolRuns {
   withHeldAsked(chunk: UIMessageChunk): UIMessageChunk {
     if (chunk.type === "abort" && this.held.size)
       return { type: "finish", finishReason: "tool-calls" };
+    if (chunk.type === "start-step") this.declined.clear();
+    if (chunk.type === "abort" && this.declined.size)
+      return { type: "finish", finishReason: "stop" };
     if (chunk.type !== "tool-output-error" || !this.held.has(chunk.toolCallId)) return chunk;
     return {
       type: "tool-approval-request",

@@ -23,7 +23,7 @@ import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
 import { Draft } from "./draft.js";
 import type { ErrorMasks } from "./error-masks.js";
-import { approvedIds, isWaiting, lastCalls, undecidedCalls } from "./forms.js";
+import { approvedIds, isWaiting, lastCalls, undecidedCalls, UNRECEIVED } from "./forms.js";
 import { forward, lastChunk, type Outcome, type Send, withdrawnChunks } from "./forwarding.js";
 import { withInnerFitted } from "./inner-parts.js";
 import { withJoinedText } from "./joined-text.js";
@@ -110,6 +110,8 @@ export class AnswerWriter {
   private finishReason: string | undefined;
   /** The answer as the node has stored it at its end. */
   private stored: Message | undefined;
+  /** Whether the newest call was made when no page read the response any more. */
+  private isUnreceived = false;
   /** By call id, the newest chunk that has asked the page for an approval. */
   private readonly approvalRequests = new Map<string, ApprovalRequest>();
 
@@ -239,6 +241,7 @@ export class AnswerWriter {
       const own = chunk.type === "start" ? { ...chunk, messageId: this.begun.answer.id } : chunk;
       show(own.type === "start" ? { ...own, ...start } : own);
       if (own.type === "tool-approval-request") this.approvalRequests.set(own.toolCallId, own);
+      if (own.type === "tool-input-available") this.isUnreceived = !this.hasPage;
       this.reader.add(own);
     };
     const betweenSteps = () => this.leaveBetweenSteps();
@@ -298,6 +301,7 @@ export class AnswerWriter {
   }
 
   private isCutAtLimit(): boolean {
+    if (this.runs.endsWithDeclined(this.newest)) return false;
     const { steps } = this;
     const reason = this.finishReason ?? steps.at(-1)?.finishReason;
     return isCutAtLimit(this.newest, reason, steps.length > 0, this.finalTools);
@@ -363,7 +367,9 @@ export class AnswerWriter {
     const judged = undecided.map(getToolName).filter((name) => this.tools?.[name]);
     const end = calls.some(isWaiting) ? { pause, may_need_approval: judged } : { ending };
     const fields = { ...end, ...failure, finish_reason: this.reasons() };
-    await this.store([{ ...rest, open: calls.length > 0 }], fields);
+    const isLost = this.isUnreceived && pause === true && calls.some(isWaiting);
+    const marked = isLost && { metadata: { ...(rest.metadata as object), [UNRECEIVED]: true } };
+    await this.store([{ ...rest, ...marked, open: calls.length > 0 }], fields);
   }
 
   /** Leave the turn to another worker, which keeps the calls that have their results. */
@@ -394,7 +400,7 @@ export class AnswerWriter {
     const hasNews = this.hasPage || open || !this.draft.lacksOnlyText(form);
     try {
       if (hasNews) await this.store([{ ...this.draft.rest(form), open }], { ending: "stopped" });
-      else await this.turn.write({ ending: "stopped" });
+      else this.noteAnswer(await this.turn.write({ ending: "stopped" }));
     } catch (error) {
       // After a clear or an erasure, the node takes nothing more.
       if (!(error instanceof Conflict))
@@ -425,12 +431,15 @@ export class AnswerWriter {
     if (hasFinished) this.billed = { steps: end };
     for (const each of messages) this.runs.noteStored(each);
     this.stored = step.messages.at(-1) ?? this.stored;
-    if (step.answer !== undefined)
-      this.answer = { text: step.answer, ending: step.state as Ending };
+    this.noteAnswer(step);
     // The node has found that the model's response was cut, or has failed.
     if (message.open && !fields.ending && !fields.pause && step.state !== "running")
       this.turn.stopping.abort();
     return step;
+  }
+
+  private noteAnswer({ answer: text, state }: TurnStep): void {
+    if (text !== undefined) this.answer = { text, ending: state as Ending };
   }
 
   private get steps(): readonly FinishedStep[] {
@@ -470,11 +479,16 @@ export class AnswerWriter {
     this.signal.throwIfAborted();
     if (!hasRead) return {};
     // The SDK has taken a held call for one that has failed. Its loop has to end at the pause.
-    if (this.runs.hasHeldCalls) this.runs.unguarded.abort();
+    // After calls that were all declined, the model has answered without them.
+    if (this.runs.hasHeldCalls || this.runs.endsWithDeclined(this.newest))
+      this.runs.unguarded.abort();
     this.runs.unguarded.signal.throwIfAborted();
     // Later saves need the same settings, or each of them would rewrite the window.
     const chat = (this.turn.context = withCall(this.turn.context, { instructions }));
-    const fields = { finish_reason: this.reasons() };
+    // The app's steering may have interrupted the response on purpose.
+    const fields = {
+      finish_reason: step.experimental_steeringMessages?.length ? [] : this.reasons(),
+    };
     // The node looks for arguments that break off only in the last message of a write.
     const hasError = lastCalls(this.newest).some(({ state }) => state === "output-error");
     if (hasError) await this.draft.flush(fields);

@@ -17,6 +17,8 @@ UiMessage = dict[str, Any]
 
 INNER = "data-inner"
 """The type of a part whose `data` is a sub-agent's part. Only pages get that."""
+UNRECEIVED = "unreceived"
+"""The metadata field with which a writer says that no page has got the calls that it pauses at."""
 _NO_RESULT = "This call has ended without a result."
 
 
@@ -28,6 +30,8 @@ def ui_message(
     first = group[0]
     metadata = _metadata(group, turn)
     metadata[STORED] = _position(group, siblings or {})
+    if metadata.pop(UNRECEIVED, None):  # The other fields are as they would be without a store.
+        metadata[STORED][UNRECEIVED] = True
     if not is_answer(group):
         role = "user" if first.role == "user" else "system"
         return {"id": first.id, "role": role, "metadata": metadata, "parts": first.parts}

@@ -189,10 +189,13 @@ class PostedAnswer:
             browser.check_arguments(sent.parts, arguments)
             return Decide(writer, decisions) if decisions else only_follow
         stored = ref.open_message(last_seq)
-        if stored is None or stored.marks.is_unfinished:
+        if stored is None:
             return only_follow
         asking = tool_parts.asking(stored.parts)
         browser.check_arguments(sent.parts, {tool.id: tool.json.get("input") for tool in asking})
+        if stored.marks.is_unfinished:  # Its writer's next save would undo a decision.
+            is_early = bool(browser.decisions_in(sent.parts, [tool.id for tool in asking]))
+            return replace(only_follow, awaits_pause=is_early)
         parts = browser.continued(stored.parts, sent.parts, tools)
         if parts == stored.parts and not browser.asks_next_step(parts, sent.parts):
             return only_follow

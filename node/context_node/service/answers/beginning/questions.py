@@ -81,7 +81,10 @@ class Questions:
             case Ask():
                 return await self._ask(history, intent)
             case AskAgain():
-                return await self._ask_again(history, intent)
+                result = await self._ask_again(history, intent)
+                if intent.awaits_pause and result.state == "running":
+                    return TurnResult("waiting", result.question_seq)
+                return result
             case Decide():
                 outcome = await self.approvals.apply(history, intent)
                 if isinstance(outcome, AskAgain):
@@ -197,7 +200,7 @@ class Questions:
             answer = await history.answer(question, variant_seq)
 
         standing = self._standing(ref, writer, seq, answer, lacks_variant=variant_seq == 0)
-        added = await _unseen_behind(history, answer) if not standing.ends_chat else None
+        added = await _notes_behind(history, answer) if not standing.ends_chat else None
         standing = dataclasses.replace(standing, ends_chat=standing.ends_chat or bool(added))
         is_running = standing.state == "running" and _is_newest(ref, answer)
         live = self.answers.contexts.get(ref.id)
@@ -411,15 +414,17 @@ def _ends_chat(ref: ContextRef, answer: Answer, writer: Writer) -> bool:
     return seq == meta.head_seq or (writer.regenerate is not None and seq == meta.last_seq)
 
 
-async def _unseen_behind(history: StoredAnswers, answer: Answer) -> Added | None:
-    """Return what follows a broken answer, if its page shows none of it, so that its user has no
-    reason to expect that a retry is refused."""
+async def _notes_behind(history: StoredAnswers, answer: Answer) -> Added | None:
+    """Return what the app has added behind a broken answer, unless a person has said something
+    there. Only that leaves the answer behind, so that no retry replaces it."""
     ref, is_broken = history.ref, bool(answer.messages) and answer.newest.marks.is_broken
     if not (is_broken and _is_newest(ref, answer)) or ref.turn.waiting:
         return None
     added = await Added.behind(history, answer, answer.retry_seq)
     messages = [*added.asides, *added.others]
-    return added if messages and not any(is_for_page(each.fields) for each in messages) else None
+    questions = [message for message in messages if message.is_question and not message.is_hidden]
+    has_gone_on = any(is_for_page(question.fields) for question in questions)
+    return added if messages and not has_gone_on else None
 
 
 def _open_seq(ref: ContextRef, answer: Answer) -> int:

@@ -7,7 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from context_node.service.answers.content import calls, marks, tool_parts
-from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.content.messages import Stored, answer_text
 from context_node.service.answers.ending import late_writes
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
@@ -92,7 +92,8 @@ class EndedTurns:
                 await StoredAnswers(self.histories, ref).message(ref.turn.last_seq)
             ).withdrawal
         try:
-            return replace(await self._write(ref, token, writing), withdrawal=reason)
+            result = await self._write(ref, token, writing)
+            return result if reason is None else replace(result, withdrawal=reason, answer="")
         except TurnEnded as ended:
             if reason is None:
                 raise
@@ -143,7 +144,8 @@ class EndedTurns:
             return TurnResult(state)
         seq = open_messages[-1].seq
         steps = await StoredAnswers(self.histories, ref).steps(seq, seq)
-        return TurnResult(state, messages=[each.body for each in steps])
+        text = answer_text(steps) if state == "stopped" else None
+        return TurnResult(state, messages=[each.body for each in steps], answer=text)
 
     async def _store_result(
         self, ref: ContextRef, message: NewMessage, seq_by_call: dict[str, int]

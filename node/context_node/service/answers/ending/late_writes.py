@@ -10,7 +10,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from context_node.service.answers.content import calls, tool_parts
-from context_node.service.answers.shared.intents import End, Pause, Start, Writing
+from context_node.service.answers.shared.intents import End, Pause, Start, Store, Writing
 from context_windows.preparation.new_messages import NewMessage
 
 LateWrite = Literal["nothing", "results", "seen_text", "results_in_draft", "refused"]
@@ -26,6 +26,14 @@ def goes_on(writing: Writing) -> bool:
     """Whether a write does more than give its turn up, so that a lost turn is worth resuming."""
     names_calls = isinstance(writing, Pause) and bool(writing.undecided)
     return bool(writing.output.messages or writing.output.started) or names_calls
+
+
+def repeats_results(writing: Writing, open_ids: Collection[str]) -> bool:
+    """Whether a write has only results, and none for a call in `open_ids`. A late result is stored
+    without its write's key, so only this shows a repeat after the writer has got its turn back."""
+    answered = [calls.result_ids(message.parts) for message in writing.output.messages]
+    is_open = any(id in open_ids for ids in answered for id in ids)
+    return type(writing) is Store and bool(answered) and all(answered) and not is_open
 
 
 def classify(

@@ -79,6 +79,8 @@ class AskAgain(msgspec.Struct, frozen=True):
     """A stored question, or one of the messages that answer it."""
     only_waits: bool
     """Whether a broken answer must stay as it is."""
+    awaits_pause: bool = False
+    """Whether it has brought a decision while another call of the same step was still running."""
 
 
 class Decide(msgspec.Struct, frozen=True):

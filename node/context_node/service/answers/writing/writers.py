@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.service.answers.content.messages import has_content
+from context_node.service.answers.content.tool_parts import waiting_ids
 from context_node.service.answers.ending import late_writes
 from context_node.service.answers.ending.ended_turns import EndedTurns
 from context_node.service.answers.entries import passages
@@ -88,6 +89,8 @@ class Writers:
             return TurnStep(await self._write_late(ref, token, writing))
 
         self._note_writer(ref, token, writing.output)
+        if token in ref.turn.lost_tokens and late_writes.repeats_results(writing, _open_ids(ref)):
+            writing = Start(Output())
         match writing:
             case Store():
                 return await self._in_turn(ref, envelope, writing, self._store)
@@ -212,6 +215,7 @@ class Writers:
         return _Done(await self._append(ref, envelope, pause.output, meaning), news)
 
     async def _end(self, ref: ContextRef, envelope: Envelope, end: End) -> _Done:
+        end = writes.without_inner_refusal(end, ref.turn)
         news = await self.refusals.note_last_output(ref, end.output)
         open_calls = await self._calls_to_check(ref, end.output)
         situation = await self._situation(ref, envelope, end.output, open_calls)
@@ -266,3 +270,9 @@ class Writers:
             refused, trial = await self.refusals.conclude(ref, refusal, messages)
             change = dataclasses.replace(change, error=error, refused=refused, next_trial=trial)
         return await self.log.write(ref, replace(envelope.append, messages=messages), change)
+
+
+def _open_ids(ref: ContextRef) -> list[str]:
+    """Return the ids of the running turn's calls that lack a result, also those in its draft."""
+    draft = ref.open_message(ref.turn.draft_seq)
+    return [*ref.turn.calls, *waiting_ids(draft.parts if draft else ())]

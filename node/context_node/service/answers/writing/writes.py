@@ -5,6 +5,7 @@ The functions raise `Unprocessable` if a write would start a call that lacks its
 
 import dataclasses
 from collections.abc import Collection, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -16,9 +17,12 @@ from context_node.service.answers.entries.steps import Change
 from context_node.service.answers.shared.intents import End, Output, Pause, Store
 from context_node.service.answers.writing import handouts
 from context_node.state.api.answers import Ending
+from context_node.state.api.errors import Unprocessable
 from context_node.state.api.turns import ToolCall
 from context_node.state.messages.file_references import with_files_from
 from context_node.state.shard.turns import Turn
+from context_windows.formats.reading.abandoned_blocks import declined_ids
+from context_windows.messages.parts import STEP_START
 from context_windows.preparation.new_messages import NewMessage
 
 
@@ -44,7 +48,8 @@ class Meaning(NamedTuple):
 
 def of_store(store: Store, situation: Situation, read_only: Collection[str] = ()) -> Meaning:
     """`read_only` are the tools whose calls may start together."""
-    turn, output = situation.turn, _with_results_in(situation.draft, store.output)
+    turn = situation.turn
+    output = _without_declined(_with_results_in(situation.draft, store.output))
     verdict = judge(output.messages, output.reasons, turn.calls, turn.asked)
     if store.has_more:
         verdict = _before_more(verdict, turn.calls)
@@ -59,6 +64,11 @@ def of_store(store: Store, situation: Situation, read_only: Collection[str] = ()
 def of_pause(pause: Pause, situation: Situation) -> Meaning:
     """The turn may end instead, as after a response that was cut off."""
     turn, draft = situation.turn, situation.draft
+    if declined := _declined_ids(pause.output):
+        undecided: Sequence[str] = [id for id in pause.undecided if id not in declined]
+        pause = replace(pause, output=_without_declined(pause.output), undecided=undecided)
+        if not (turn.calls or tool_parts.waiting_ids(pause.output.messages[-1].parts)):
+            return of_end(_end_after_declined(pause.output), situation)
     pause = _asking(replace(pause, output=_with_results_in(draft, pause.output)), turn)
     output, undecided = pause.output, pause.undecided
     if output.messages:
@@ -88,7 +98,7 @@ def of_end(end: End, situation: Situation) -> Meaning:
     """The writer's ending has priority, unless the response says that it was worse. Without
     messages, the text so far stays."""
     turn, draft = situation.turn, situation.draft
-    output = _with_results_in(draft, end.output)
+    output = _without_declined(_with_results_in(draft, end.output))
     if output.messages:
         reasons = [*output.reasons, "length"] if end.ending == "length" else output.reasons
         verdict = judge(output.messages, reasons, turn.calls, turn.asked)
@@ -99,6 +109,19 @@ def of_end(end: End, situation: Situation) -> Meaning:
         verdict = Verdict([] if draft is None else [draft], end.ending)
     change = _change(output, verdict, situation)
     return Meaning(verdict.messages, dataclasses.replace(change, error=end.error, cause=end.cause))
+
+
+def without_inner_refusal(end: End, turn: Turn) -> End:
+    """A request that is refused while a call has no result is the tool's own, as a sub-agent's is.
+    It says nothing about the chat's window. An error inside a stream may follow the call itself."""
+    output = end.output
+    if output.refusal is None or output.refusal.status == 200:
+        return end
+    parts = [part for message in output.messages for part in message.parts]
+    is_running = any(tool.may_be_running for tool in tool_parts.among(parts))
+    if not (is_running or calls.open_calls(turn.calls, parts)):
+        return end
+    return replace(end, output=replace(output, refusal=None))
 
 
 def needs_draft(output: Output) -> bool:
@@ -123,6 +146,34 @@ def _with_results_in(draft: NewMessage | None, output: Output) -> Output:
         return output
     save = with_files_from(tool_parts.with_results(draft, parts), output.messages)
     return replace(output, messages=[replace(save, open=True)])
+
+
+def _declined_ids(output: Output) -> list[str]:
+    return declined_ids([part for message in output.messages for part in message.parts])
+
+
+def _without_declined(output: Output) -> Output:
+    """A writer of UI messages does not know which calls a model has declined. It learns that when
+    it asks to start one."""
+    if not (output.started and (declined := _declined_ids(output))):
+        return output
+    if refused := [id for id in output.start if id in declined]:
+        raise Unprocessable(
+            f"The model has declined its call {refused[0]!r}, so nothing was stored. Do not run it,"
+            " and write again without it.",
+            field="start",
+            declined=refused,
+        )
+    return replace(output, running=[id for id in output.running if id not in declined])
+
+
+def _end_after_declined(output: Output) -> End:
+    """Return what a pause amounts to if only declined calls wait. A retry lets the model read the
+    results of the step's other calls."""
+    *earlier, last = output.messages
+    step = takewhile(lambda part: part["type"] != STEP_START, reversed(last.parts))
+    ending: Ending = "step_limit" if tool_parts.among(step) else "completed"
+    return End(replace(output, messages=[*earlier, replace(last, open=False)]), ending)
 
 
 def _with_stored_ids(output: Output, verdict: Verdict) -> Output:
