@@ -93,9 +93,11 @@ function noMessage({ error }: JsonObject): TypeError {
 /** Add the response's other lists and objects to its message. The node keeps their sources. */
 function withRest(message: JsonObject, response: JsonObject): JsonObject {
   const fields = Object.entries(response);
-  const rest = fields.filter(([name, each]) => typeof each === "object" && !NOT_REST.test(name));
   // The node learns a budget from the fingerprint.
-  if (response.system_fingerprint) rest.push(["system_fingerprint", response.system_fingerprint]);
+  const rest = fields.filter(
+    ([name, each]) =>
+      name === "system_fingerprint" || (typeof each === "object" && !NOT_REST.test(name)),
+  );
   return { ...message, response_metadata: { rest: Object.fromEntries(rest) } };
 }
 
