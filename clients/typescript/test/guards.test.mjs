@@ -254,8 +254,11 @@ for (const hasPaid of [false, true]) {
     let count = 0;
     const ask = (input, writer) => {
       count++;
-      const execute = async () => {
+      const execute = async ({ writer: stream }) => {
         if (count === 1) throw new ai.APICallError({ ...refused, requestBodyValues });
+        stream.write({ type: "text-start", id: "1" });
+        stream.write({ type: "text-delta", id: "1", delta: "Paid." });
+        stream.write({ type: "text-end", id: "1" });
       };
       return ai.createUIMessageStream({ execute, onError: writer.onError });
     };
