@@ -30,6 +30,7 @@ from context_node.http.schema.responses import (
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart
 from context_node.service.privacy.selectors import Selector
+from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
 from context_node.state.shard.sharing import RecallScope
@@ -260,7 +261,7 @@ async def _context_line(
     except ContextNotFound:
         return
     # A new context with the same id may belong to another user.
-    if int(view.incarnation) != incarnation:
+    if not ContextKey(context_id, incarnation).matches(view.key):
         return
     shown: dict[str, Any] = msgspec.to_builtins(view)
     async for piece in _line(exported_fields(shown), chunk, chunks):
