@@ -488,7 +488,7 @@ def test_no_worker_goes_on_for_a_member_who_has_left(node: RunningNode, chat: Co
     first.open_chat(chat.id, "ann", "create").add_member("bob")
     first.open_chat(chat.id, "bob").respond(QUESTION, closing_model, run_tool=pytest.fail).result()
     closing.join()
-    chat.remove_member("bob")
+    chat.update(metadata={"~member:bob": False})  # Unlike `remove_member`, this stops no turn.
 
     resumed: list[Takeover] = []
     with Store(node.url, app=chat.id) as second:

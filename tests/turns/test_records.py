@@ -47,7 +47,7 @@ def after_removal(old: Turn | None, erased: int = 0, hidden: int = 0, **fields: 
     )
     no_config: Any = None
     meta = ContextMeta(1, no_config, 0, 0, 0, last_seq=4, history=history, turn=old, **fields)
-    stop_turn_if_gone(meta, erased)
+    stop_turn_if_gone(meta, [erased])
     return meta.turn
 
 

@@ -242,7 +242,8 @@ for (const isRemoved of [false, true]) {
     const { users, bob, staff } = await team(old);
     const tools = { pay: { inputSchema, execute: async () => (old.close(), "Paid.") } };
     await say(bob, "Pay.", [{ toolName: "pay" }], { tools, name: "Bob" });
-    if (isRemoved) await staff.removeMember(users.bob);
+    // Unlike `removeMember`, this stops no turn.
+    if (isRemoved) await staff.update({ metadata: { [`~member:${users.bob}`]: false } });
 
     const seen = [];
     const resume = async (each) => {
