@@ -49,6 +49,7 @@ from contextstore.core.responses import (
     PolicyPreview,
     ToolCall,
     TurnInfo,
+    UserMessage,
     Window,
 )
 from contextstore.core.searches import SearchResult, SearchResults
@@ -112,6 +113,7 @@ __all__ = [
     "TurnTaken",
     "Unavailable",
     "Usage",
+    "UserMessage",
     "Window",
     "WindowCache",
     "WindowNotRead",

@@ -74,6 +74,7 @@ from contextstore.core.responses import (
     Page,
     PolicyPreview,
     ToolCall,
+    UserMessage,
     Window,
 )
 from contextstore.core.searches import SearchResults
@@ -964,6 +965,7 @@ class AsyncContext:
         owner: UserId | EllipsisType | None = ...,
         name: str | None = None,
         format: Format = "openai",
+        guard: Callable[[UserMessage], Any] | None = None,
         passages: Passages | Callable[[str], Any] | None = None,
         run_tool: Callable[[ToolCall], Any] | None = None,
         needs_approval: Collection[str] | Callable[[ToolCall], bool] = (),
@@ -1006,6 +1008,8 @@ class AsyncContext:
                 request as the question. So a member may ask too.
             name: The name under which that user speaks. The model and pages see it.
             format: The format of the window that `ask` gets.
+            guard: Gets each message of a user before any model reads it, and raises `Rejected` to
+                refuse it. Any other exception fails the answer.
             passages: Texts for this answer only, the best first: strings, or each a `Passage`. Or
                 a function that gets the question's text once it is stored, and returns them.
             run_tool: Runs one of the model's tool calls, and returns its output as text or JSON.
@@ -1042,7 +1046,9 @@ class AsyncContext:
         if app := self._store._app:
             safe = [*safe_tools]
             fields["recovery"] = takeovers.recovery_of(app, calls, question, data, safe)
-        job = Job(turn, question, fields, read, ask, run_tool, needs_approval, steps_max, passages)
+        job = Job(
+            turn, question, fields, read, ask, run_tool, needs_approval, steps_max, passages, guard
+        )
         reply = await self._store._responder.start(
             self._store._run, job, lambda: self._relayed(ChunkRelay(calls, turn.position))
         )

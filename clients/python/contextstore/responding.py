@@ -31,7 +31,7 @@ from contextstore.core import lazy_results, stream_bytes
 from contextstore.core.answering import (
     Answer,
     AskModel,
-    FindPassages,
+    CallApp,
     Job,
     Returned,
     RunTools,
@@ -227,8 +227,8 @@ class AsyncResponder:
         match work:
             case AskModel():
                 return await self._ask_until_stopped(run, job, work)
-            case FindPassages(find, query):
-                return await _called(find, query)
+            case CallApp(function, argument):
+                return await _called(function, argument)
             case RunTools([call]):
                 return [await _run_async(job, call)]
             case RunTools(calls):
@@ -409,8 +409,8 @@ class Responder:
         match work:
             case AskModel():
                 return contextvars.copy_context().run(self._ask, run, job, work)
-            case FindPassages(find, query):
-                return _plain(find(query))
+            case CallApp(function, argument):
+                return _plain(function(argument))
             case RunTools(calls):
                 return _run_together(job, calls)
             case _:

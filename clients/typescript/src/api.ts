@@ -1140,8 +1140,10 @@ export interface components {
             token_budget?: number;
             /** @description The earlier messages that are hidden now, because the model has answered without them. */
             hidden?: number[];
-            /** @description The reason, if the answer was withdrawn while you wrote it. Send its text to nobody. The error `turn_ended` has the same in its `details`. */
+            /** @description The reason, if the answer was withdrawn. Send its text to nobody. The error `turn_ended` has the same in its `details`. */
             withdrawn?: string;
+            /** @description What you must check before you get the window that you have asked for. A writer with `guard` always gets this list then, and must take no window from another route. */
+            unchecked?: components["schemas"]["UncheckedMessage"][];
             repaired?: boolean;
             /** @description The input of the model's next call, if you have asked for it and have the token. */
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
@@ -1158,6 +1160,21 @@ export interface components {
             /** @default false */
             approved: boolean;
             read_only?: boolean;
+        };
+        /**
+         * UncheckedMessage
+         * @description A user's message that you have to pass or reject.
+         */
+        UncheckedMessage: {
+            /** @description Names it in `passed` or `reject`. */
+            key: string;
+            /**
+             * @description Which of your functions is to get it.
+             * @enum {string}
+             */
+            check: "guard" | "passages";
+            text: string;
+            message: components["schemas"]["Message"];
         };
         /**
          * LiveStatus
@@ -1323,6 +1340,7 @@ export type ChatState = components['schemas']['ChatState'];
 export type WindowSize = components['schemas']['WindowSize'];
 export type TurnResponse = components['schemas']['TurnResponse'];
 export type ToolCall = components['schemas']['ToolCall'];
+export type UncheckedMessage = components['schemas']['UncheckedMessage'];
 export type LiveStatus = components['schemas']['LiveStatus'];
 export type Progress = components['schemas']['Progress'];
 export type UsageResponse = components['schemas']['UsageResponse'];

@@ -4,20 +4,21 @@ import type { Refusal as Sent } from "./api.js";
 import { BrokenStream, ContextStoreError } from "./errors.js";
 
 const CHARS_MAX = 2_000;
+const CAUSES_MAX = 5;
 const BODY_CHARS_MAX = 10_000;
 /** How many texts of the newest marked errors are remembered. */
 const MARKED_MAX = 1_000;
 /** The function and the line of a stack frame, as V8 writes it. */
 const FRAME = /^ +at (?:async )?(?:([\w.$]+).* \()?(?:.*[/\\])?([\w.-]+:\d+):\d+\)?$/m;
 
-const markedTexts = new Set<string>();
+const markedTexts = new Map<string, Marked>();
 
 /** An error whose text the app has written for others to read. */
 class Marked extends Error {
   constructor(message: string, options?: ErrorOptions) {
     super(message, options);
     markedTexts.delete(message);
-    markedTexts.add(message);
+    markedTexts.set(message, this);
     if (markedTexts.size > MARKED_MAX) markedTexts.delete(markedTexts.keys().next().value!);
   }
 
@@ -36,14 +37,17 @@ export class AnswerError extends Marked {
 }
 
 /**
- * Throw this in the callback of `respond` or in its stream if your own guard objects to the answer.
+ * Throw this in any function that `respond` calls, or in its stream, if you object to the answer.
  * Pages show the text in its place, and no model reads the answer again. Its tool calls stay.
  */
 export class Withdrawn extends AnswerError {
   override name = "Withdrawn";
 }
 
-/** The same for a question, which is then withdrawn together with any answer. */
+/**
+ * The same for a question, which is then withdrawn together with any answer. In a guard or in the
+ * function that finds passages, it takes only the message that the function has got.
+ */
 export class Rejected extends Withdrawn {
   override name = "Rejected";
 }
@@ -92,8 +96,20 @@ export function wasMarked(text: string): boolean {
   return markedTexts.has(text);
 }
 
+/** Return the verdict that an error is or wraps, or of which a framework has kept only the text. */
+export function verdictIn(error: any, depth = 0): Withdrawn | undefined {
+  if (error instanceof Withdrawn) return error;
+  if (!error || error instanceof Marked || depth > CAUSES_MAX) return undefined;
+  const marked = markedTexts.get(error instanceof FrameworkError ? error.message : error);
+  if (marked instanceof Withdrawn) return marked;
+  const inner = [error.cause, error.error, error.lastError].concat(error.errors);
+  return inner.map((each) => verdictIn(each, depth + 1)).find(Boolean);
+}
+
 /** Without a `reason`, the node has the words for a provider's refusal. */
 export function failureOf(error: unknown, reason?: string): Failure {
+  const verdict = verdictIn(error);
+  if (verdict) [error, reason] = [verdict, verdict.message];
   const refusal = refusalIn(error);
   reason ??= refusal ? undefined : reasonForUser(error);
   const failure = {
@@ -108,7 +124,7 @@ export function failureOf(error: unknown, reason?: string): Failure {
 
 /** Return the status and the body with which a provider has refused a request, if it has. */
 export function refusalIn(error: any): Refusal | undefined {
-  if (error instanceof Marked) return undefined;
+  if (error instanceof Marked || verdictIn(error)) return undefined;
   for (const each of [error?.lastError, error, error?.cause]) {
     const event = eventIn(each);
     const status = event ? 200 : (statusOf(each) ?? 0);

@@ -60,6 +60,10 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   readonly stopping = new AbortController();
   /** The reason, if somebody else has withdrawn the answer that this worker was writing. */
   withdrawal: string | undefined;
+  /** The keys of the listed messages that the app has passed. They go with the next write. */
+  passed: string[] = [];
+  /** The answer's newest message that a response has named. */
+  lastSeq = 0;
   /** What refusals have led to, as in `Answer`. */
   readonly remedies: { tokenBudget?: number; hidden?: number[] } = {};
   /** Called after each heartbeat. */
@@ -122,6 +126,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Store messages or an ending. Throws `Stopped`, `TurnTaken` or `Conflict` after the turn. */
   async write(body: object, format?: Format, window?: WindowRead): Promise<Step> {
     if (!this.steers) body = { ...body, steer: false };
+    if (this.passed.length) body = { ...body, passed: this.passed.splice(0) };
     this.keepAlive();
     if (this.role === "streaming") this.role = "writing";
     try {
@@ -193,6 +198,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
     else this.noteStep(step);
     this.noteRemedies(step);
+    this.lastSeq = step.seq ?? step.messages.at(-1)?.seq ?? this.lastSeq;
     this.withdrawal ??= step.withdrawn;
     this.keepAlive();
     return step;

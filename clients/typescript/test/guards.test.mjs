@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import * as ai from "ai";
-import { Rejected, Withdrawn } from "contextstore-client";
+import { Rejected, Store, Withdrawn } from "contextstore-client";
 import { load, respond } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
@@ -222,6 +222,60 @@ test("Withdrawn in onFinish does nothing, but withdraw in onAnswer does", async 
   await send(chat, "Hello", { says: ["Rude answer."], stream: { onFinish }, onAnswer }).ended;
 
   assert.deepEqual(seen, ["Rude answer."]);
+  assert.doesNotMatch(await nextRequest(chat), /Rude/);
+});
+
+test("two quick questions share a turn, and the guard gets each", async () => {
+  const [chat, later, checked] = [newChat(), [], []];
+  const guard = ({ text }) => void (checked.push(text), search(text));
+  async function pay() {
+    for (const text of ["Red?", "Forbidden", "Blue?"]) {
+      later.push(send(chat, text, { guard }));
+      await until(async () => (await texts(chat)).includes(text));
+    }
+    return "Receipt 7";
+  }
+
+  await send(chat, "Pay.", { says: PAYS, pay, guard }).ended;
+
+  const [red, forbidden, blue] = await Promise.all(later.map(({ ended }) => ended));
+  assert.deepEqual(checked, ["Pay.", "Red?", "Forbidden", "Blue?"]);
+  assert.deepEqual(red.requests()[0].match(/Red|Forbidden|Blue/g), ["Red", "Blue"]);
+  assert.deepEqual([forbidden.requests(), blue.requests()], [[], []]);
+  assert.equal(forbidden.page.error?.message, "No.");
+  assert.match(JSON.stringify(blue.page.lastMessage), /Fine/);
+});
+
+test("a guard that returns its verdict fails the answer", async () => {
+  const { page, requests } = await send(newChat(), "Hello", { guard: () => false }).ended;
+
+  assert.deepEqual([requests(), page.status], [[], "error"]);
+});
+
+test("a wrapped verdict leaves the page at once, and waits for the store", async () => {
+  let refusedCount;
+  async function unreliable(url, init) {
+    if (refusedCount === undefined || refusedCount > 2) return fetch(url, init);
+    if (`${init.body}`.includes("withdraw")) refusedCount++;
+    if (refusedCount === 2) shown = JSON.stringify(run.page.lastMessage);
+    throw new TypeError("fetch failed");
+  }
+  const chat = new Store({ fetch: unreliable, retryMs: 1 }).context(newChat().id);
+  async function transform(part, stream) {
+    stream.enqueue(part);
+    if (part.type !== "text-end") return;
+    await until(() => JSON.stringify(run.page.lastMessage).includes("Rude"));
+    refusedCount = 0;
+    throw new Error("The run has failed.", { cause: new Withdrawn("No.") });
+  }
+  const stream = { experimental_transform: () => new TransformStream({ transform }) };
+  let shown;
+
+  const run = send(chat, "Hello", { says: ["Rude answer."], stream });
+  await run.ended;
+
+  assert.doesNotMatch(shown, /Rude/);
+  assert.equal((await load(chat))[1].metadata.error, "No.");
   assert.doesNotMatch(await nextRequest(chat), /Rude/);
 });
 

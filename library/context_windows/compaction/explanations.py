@@ -116,15 +116,32 @@ def diff_extents(
     )
 
 
-def first_change(before: Sequence[Extent], after: Sequence[Extent]) -> int | None:
+def first_change(
+    before: Sequence[Extent], after: Sequence[Extent], unread: Container[int] = ()
+) -> int | None:
     """Find where a change to a window begins, and return the lowest sequence number that a message
-    from that position on can have. Returns None if `after` only appends to `before`."""
-    old, new = list(_contents(before)), list(_contents(after))
+    from that position on can have. Returns None if `after` only appends to `before`.
+    The questions `unread` do not count at the end of either, because no model has got them."""
+    old, new = (list(_contents(without_unread(extents, unread))) for extents in (before, after))
     same = next((at for at, (a, b) in enumerate(zip(old, new, strict=False)) if a != b), len(new))
     if same >= len(old):
         return None
     newest = max([seq for seq, _ in new[:same]], default=0)
     return min([newest + 1, *[seq for seq, _ in new[same:] if seq]])
+
+
+def without_unread(extents: Sequence[Extent], unread: Container[int]) -> list[Extent]:
+    """Return a stored window without those of these questions that end it, and their blocks."""
+    rest = [*extents]
+    while rest:
+        match rest[-1]:
+            case Unchanged(first, last) if last in unread:
+                rest[-1:] = [Unchanged(first, last - 1)] if first < last else []
+            case Edited(seq) | Recalled(seq) if seq in unread:
+                rest.pop()
+            case _:
+                break
+    return rest
 
 
 def _contents(extents: Iterable[Extent]) -> Iterator[tuple[int, object]]:

@@ -68,6 +68,8 @@ class PreparedMessage(msgspec.Struct, frozen=True, gc=False, array_like=True):
     sources: tuple[tuple[str, int], ...] | None = None
     """The stored messages that this one was made from, as a history tool's result is. Each is
     `(context id, seq)`, with an empty id for its own context. None if they were not looked for."""
+    checks: int = 0
+    """A bit for each of the app's checks that it has to pass, because a user has sent it."""
 
     @property
     def copy_of(self) -> int:

@@ -13,7 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from contextstore import AsyncStore, Decision, Store
+from contextstore import AsyncStore, Decision, Store, Withdrawn
 from contextstore.core.leases import when_parent_stops
 
 INSTRUCTIONS = "You help people with their orders."
@@ -28,6 +28,8 @@ def note(event: str) -> None:
 async def track(order: str) -> str:
     """Say where an order is."""
     note(f"track {order}")
+    if order == "secret":
+        raise Withdrawn("That's not fit to show.")
     if order == "slow":
         stopped = asyncio.Event()
         with when_parent_stops(stopped.set):

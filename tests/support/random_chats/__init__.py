@@ -14,7 +14,7 @@ Every text is a *word* that occurs nowhere else, so a search finds it in any for
 The actors:
 
 - `people`: the owner and a member. `intruders` are the same people when they go too far.
-- `worker`: the app's code for one turn, with its model's `provider`.
+- `worker`: the app's code for one turn, with its model's `provider` and its `guard`.
 - `staff`: the app's other code.
 - `lives`: forks, deletion and erasure.
 - `lifetimes`: retentions, and late work for a purged chat. It has its own reference.

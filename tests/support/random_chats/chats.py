@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, Protocol
 
 from support.random_chats.call_reference import CallReference
+from support.random_chats.guard import Guard
 from support.random_chats.intruders import Intruders
 from support.random_chats.known_faults import name_of
 from support.random_chats.lifetimes import Lifetimes, check_lifetime
@@ -94,6 +95,7 @@ class RandomChat:
         self.people, self.staff, self.lives = People(self), Staff(self), Lives(self)
         self.intruders, self.provider = Intruders(self), Provider(self)
         self.lifetimes = Lifetimes(self)
+        self.guard = Guard(self)
         self._name = name
         self._numbers = itertools.count(1)
         self._only_asks = seed % 5 == 3
@@ -109,7 +111,7 @@ class RandomChat:
         self._likes: dict[str, float] = {}
         self.workers.clear()
         self.calls.begin_epoch()
-        for actor in self.people, self.lives:
+        for actor in self.people, self.lives, self.guard:
             actor.begin_afresh()
 
     def new_references(self) -> References:

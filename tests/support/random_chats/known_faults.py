@@ -22,20 +22,14 @@ class Fault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "a model reads somebody else's later question that was stopped": Fault(
-        96, r"SENDER: .* has the stopped .* of somebody else"
+    "a poll begins a stopped question whose ending a regeneration has left behind": Fault(
+        None, r"WAITING: \w+ only waited, but goes on from the bare stop"
     ),
     "a window that is rebuilt after a summary lacks messages": Fault(
         None, r"MISSING: the chat's window lacks", lambda windows: windows.was_rebuilt
     ),
     "a regeneration stops somebody else's waiting question": Fault(
         None, r"OTHERS: \w+'s regenerate dropped"
-    ),
-    "a writer that was only slow, or whose chat has got a branch, loses its passages": Fault(
-        3, r"PASSAGES: .* whose branch has changed, has the passages \[\]"
-    ),
-    "passages are lost if a waiting question is edited before their write is repeated": Fault(
-        66, r"PASSAGES: only \[\] of"
     ),
     "a question that another answer has passed stands in the wrong place": Fault(
         None, r"WINDOW: .* whose question was left behind, (ends in an answer|has z[ac]\d+x before)"

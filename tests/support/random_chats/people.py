@@ -189,6 +189,9 @@ class People:
             options["name"] = str(person).title()
         if chat.happens("passages", 0.2):
             options["passages"] = True
+            options |= {"searches": True} if self._random.random() < 0.6 else {}
+        if self._random.random() < chat.guard.share:
+            options["guard"] = True
         if chat.now.view and chat.happens("models", 0.1):  # The first would be the chat's own.
             options["settings"] = OTHER_MODEL
         chat.questions[question := chat.word("q")] = Question(person, options)

@@ -81,7 +81,8 @@ class Provider:
             require(is_lowered and asks_again, "REFUSAL", f"{about} gets no smaller window")
         # A question whose own answer was refused must not end the chat.
         poison = [word for word in words if word in self._poison]
-        if refusal is FILTER and len(poison) == 1 and poison[0] in self.refused:
+        is_checking = bool(told.get("unchecked"))
+        if refusal is FILTER and len(poison) == 1 and poison[0] in self.refused and not is_checking:
             later = words[words.index(poison[0]) + 1 :]
             is_pinned = windows.pinned.intersection(chat.now.seqs_of(poison[0]))
             # A reply of the staff counts as an answer to it.

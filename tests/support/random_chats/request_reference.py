@@ -15,6 +15,7 @@ from support.random_chats.snapshots import (
     Message,
     Person,
     Snapshot,
+    id_of,
     number_of,
     of_kind,
     question_with,
@@ -140,6 +141,14 @@ class RequestReference:
         return not (message.words or message.has_text) and _is_same_answer(message, other)
 
     def _may_withdraw(self, request: Request, message: Message, new: Snapshot) -> bool:
+        if "reject" in request.body:  # It takes one question, and what answers that by name.
+            question = self._known[request.seq].question if request.seq in self._known else ""
+            steps = [at for at in self._known.values() if _is_step_of(at, message, new)]
+            names = {
+                name.partition("~")[0] for at in steps for name in (at.turn, at.joined) if name
+            }
+            is_appended = _is_appended_answer(message) and bool(question)
+            return message.question == question or id_of(question or "") in names or is_appended
         if request.kind == "withdraw":
             named = self._known.get(request.seq)
             if named is None:
@@ -189,6 +198,8 @@ class RequestReference:
                 return is_own or old.state == "paused" or last not in old.page
             case "withdraw":
                 return self._may_withdraw(request, last, new)
+            case "write" if "reject" in request.body:
+                return self._may_withdraw(request, last, new)
             case "write" | "decide":
                 return is_own
             case "begin":
@@ -204,7 +215,8 @@ class RequestReference:
             return self.person_of(ending) == "bob"
         if request.kind == "stop":
             return is_own and self._is_meant_by_stop(request, ending, old)
-        if request.kind == "withdraw":  # Those that would have shared its answer go on waiting.
+        # Those that would have shared its answer go on waiting.
+        if request.kind == "withdraw" or "reject" in request.body:
             return not ending.joined and self._may_withdraw(request, ending, new)
         return is_own and request.kind == "regenerate"
 
@@ -274,6 +286,8 @@ class RequestReference:
                 require(named in new.page, "NAMED", f"{about} shows another branch")
             case "withdraw":
                 self._check_withdrawn(request, old, new)
+            case "write" if "reject" in request.body and not named.is_erased:
+                self._check_gone([named], new, about)
             case "write" if request.body.get("withdraw"):
                 self._check_withdrawn_by_writer(request, old, new)
             case "stop":
@@ -337,7 +351,9 @@ class RequestReference:
 
     def _check_withdrawn_by_writer(self, request: Request, old: Snapshot, new: Snapshot) -> None:
         own = old.messages[request.writer.seq - 1]
-        if own.is_erased or request.writer.fence is not None:
+        if own.is_erased or (
+            request.writer.fence is not None and "withdraw_seq" not in request.body
+        ):
             return
         path = old.path(own.seq)
         meant = [at for at in path if _is_same_answer(at, own)]

@@ -57,7 +57,7 @@ class Question:
 
     person: Person
     options: Json
-    """The fields that each request for its turn has: a name, settings and passages."""
+    """The fields that each request for its turn has: a name, settings, passages and a guard."""
 
     def may_share(self, other: Question) -> bool:
         """Whether one turn may answer both."""

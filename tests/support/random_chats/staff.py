@@ -52,6 +52,7 @@ class Staff:
         question = chat.people.new_question(person)
         chat.questions[question] = Question(person, {"settings": {}})
         chat.reference.round.appended.append(question)
+        chat.guard.own.update([question] if person is None else ())
         body = {"message": {"id": id_of(question), "role": "user", "content": question}}
         await chat.request("append", person, "POST", "/messages", body)
         chat.people.may_ask_again(question)

@@ -88,6 +88,9 @@ class Worker:
         self._refusal: Json | None = None
         """What the provider has said about that window."""
         self._owes_passages = False
+        self._unchecked: list[Json] = []
+        self._passed: list[str] = []
+        """What the node has listed for its checks, and the passes that go with its next write."""
         self._ending = ""
         """How it was told that its turn has ended."""
         self._is_retrying = False
@@ -193,7 +196,8 @@ class Worker:
             body["hold_calls"] = True
         if self._names_app:
             body["recovery"] = {"app": self._chat.id, "data": self._regeneration[1]}
-        if self._steers and "passages" not in body and self._random.random() < 0.7:
+        may_read = self._steers and "passages" not in body
+        if (may_read or "guard" in body) and self._random.random() < 0.7:
             body |= self._read
         return {name: value for name, value in body.items() if value is not None}
 
@@ -289,6 +293,8 @@ class Worker:
             return {self._pause: 8, self._fail: 0.7}
         weights = {self._hand_over: 0.5} if self._names_app else {}
         weights |= {self._withdraw: 0.3 * self._chat.likes("guards")}
+        if self._unchecked:
+            return weights | {self._check_message: 12}
         if self._owes_passages:
             return weights | {self._give_passages: 8, self._fail: 0.5}
         if self._refusal is not None:
@@ -303,6 +309,9 @@ class Worker:
         weights: dict[Action, float] = {self._finish_tools: 4} if self.running else {}
         if self._ending == "stopped":
             weights |= {self._hand_in: 3}
+        if self._unchecked:  # Its guard was still at work.
+            weights |= {self._check_message: 3}
+        weights |= {self._withdraw: 0.3 * self._chat.likes("guards")}
         if self._ending in ("failed", "abandoned") and "message" in self._request:
             weights |= {self._begin_again: 1}
         # A careless worker goes on, and the node must refuse that.
@@ -372,7 +381,27 @@ class Worker:
         sent = self._chat.reference.round
         sent.withdraws = self.writer.may_be_stopped = True
         extent = self._random.choice(("answer", "question", "unanswered"))
-        await self._write({"ending": "failed", "error": "It was not safe.", "withdraw": extent})
+        body: Json = {"ending": "failed", "error": "It was not safe.", "withdraw": extent}
+        # A purged chat's successor has other messages under the same seqs.
+        if not self.writer.is_interrupted and self._random.random() < 0.7:
+            sent.interrupts |= bool(self._ending) or self.writer.fence is not None
+            body["withdraw_seq"] = self.writer.seq
+        await self._write(body)
+
+    async def _check_message(self) -> None:
+        """Give the next message that the node has listed to the app's function."""
+        chat, listed, rest = self._chat, self._unchecked[0], self._unchecked[1:]
+        chat.seen[f"check: {(verdict := chat.guard.judge(listed))}"] += 1
+        if verdict == "pass":
+            self._passed.append(listed["key"])
+        elif verdict == "reject":
+            sent = chat.reference.round
+            sent.interrupts = sent.withdraws = True
+            rejection = {"key": listed["key"], "reason": "It was not safe."}
+            await self._write({"reject": rejection}, seq=listed["message"]["seq"])
+        else:
+            await self._write({"ending": "failed"})
+        self._unchecked = [] if self._ending else rest
 
     async def _give_passages(self) -> None:
         assert self.writer is not None
@@ -576,20 +605,27 @@ class Worker:
     # --- requests -----------------------------------------------------------------------------
 
     async def _write(
-        self, body: Json, words: Sequence[str] = (), reads: bool = False, is_refused: bool = False
+        self,
+        body: Json,
+        words: Sequence[str] = (),
+        reads: bool = False,
+        is_refused: bool = False,
+        seq: int = 0,
     ) -> Json | None:
         """Return the response if the turn is still running. After a refusal, its window counts
         only if the model is to be asked again."""
         assert self.writer is not None
         body, key = body | (self._read if reads else {}), self._chat.name("key")
         body |= {} if self._steers else {"steer": False}
+        if self._passed:
+            body, self._passed = body | {"passed": self._passed}, []
         if body.keys() & {"start", "running", "start_next"} or body.get("pause") is True:
             self._chat.calls.note_start(body.get("start"))
         body |= self._settings()
         # The node may pause the turn at a call, and a question that waits ends a pause.
         self.writer.may_be_stopped |= self._chat.calls.has_guarded
         path = f"/turns/{self._token}/messages"
-        told: Json = await self._send("write", path, body, ["turn_ended"], key)
+        told: Json = await self._send("write", path, body, ["turn_ended"], key, seq)
         if "error" in told:
             self._note_end(told["details"]["state"])
             return None
@@ -607,7 +643,13 @@ class Worker:
         return told
 
     async def _send(
-        self, kind: str, path: str, body: Json, refusals: list[str], key: str | None = None
+        self,
+        kind: str,
+        path: str,
+        body: Json,
+        refusals: list[str],
+        key: str | None = None,
+        seq: int = 0,
     ) -> Any:
         """Send a request, sometimes twice: at once, or as if the first response was lost."""
         responses, chat, reference = [], self._chat, self._chat.reference
@@ -618,7 +660,15 @@ class Worker:
 
         async def send() -> None:
             told = await chat.request(
-                kind, self._person, "POST", path, body, *refusals, writer=self.writer, key=key
+                kind,
+                self._person,
+                "POST",
+                path,
+                body,
+                *refusals,
+                seq=seq,
+                writer=self.writer,
+                key=key,
             )
             responses.append(told)
             for listed in told.get("undecided", ()) if told.get("state") == "paused" else ():
@@ -660,6 +710,11 @@ class Worker:
         self._draft_seq = told.get("seq", 0)
         seqs = [self._draft_seq, *[each["seq"] for each in told["messages"]]]
         self.writer.seq = max(self.writer.seq, *seqs)
+        self._unchecked = told.get("unchecked", self._unchecked)
+        if self._unchecked:
+            self._window = self._refusal = None
+        if "window" in told and "guard" in self._options:
+            self._chat.guard.check_window(self.writer, told["window"])
         if "window" in told and not (self._due or self.running or self._undecided):
             self._window = window = told["window"]
             self._refusal = self._chat.provider.refusal_of(window)

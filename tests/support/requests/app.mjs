@@ -1,5 +1,6 @@
 // The app of apps.py in TypeScript: `node app.mjs STORE_URL`. It reads and writes lines of JSON.
 
+import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 
 const client = new URL("../../../clients/typescript", import.meta.url);
@@ -34,15 +35,25 @@ async function answer(asked, onStored) {
   async function execute() {
     if (asked.meanwhile && !seen.paid)
       await new Promise((stored) => (other = answer(asked.meanwhile, stored)));
+    if (asked.stops) await store.context(asked.chat).stop();
     seen.paid++;
+    if (asked.objects === "tool") throw new Withdrawn("This answer was not fit to show.");
     return `Receipt for ${asked.text}`;
   }
   const inputSchema = ai.jsonSchema({ type: "object" });
   const passages = (query) => {
     seen.query = query;
-    if (asked.guard === "question") throw new Rejected("We cannot help with that.");
-    return asked.passages ?? [];
+    if (asked.guard === "question" || query.includes("Forbidden"))
+      throw new Rejected("We cannot help with that.");
+    const [length, words] = asked.documents ?? [];
+    const page = (_, number) => ({ text: "word ".repeat(words), title: `Page ${number}` });
+    return length ? Array.from({ length }, page) : (asked.passages ?? []);
   };
+  async function moderate({ text }) {
+    (seen.checked ??= []).push(text);
+    if (text.includes("Crash")) throw new Error("The moderation is down.");
+    if (text.includes("Forbidden")) throw new Rejected("We cannot help with that.");
+  }
   const call = (window) =>
     ai.streamText({
       model: asked.responses ? openai.responses(model) : openai.chat(model),
@@ -59,17 +70,22 @@ async function answer(asked, onStored) {
       onError: asked.stream === "writer" ? onError : (error) => error.message,
     });
   const ask = asked.stream ? asUiStream : call;
-  const onAnswer = ({ text, ending, tokenBudget = null, hidden = [] }) =>
+  const onAnswer = ({ text, ending, tokenBudget = null, hidden = [] }) => {
+    if (asked.objects === "onAnswer") throw new Withdrawn("This answer was not fit to show.");
     Object.assign(seen, { text, ending, token_budget: tokenBudget, hidden });
+  };
   let stored;
   const response = await respond(store.context(asked.chat, { model, budget }), body, ask, {
     tools: { pay: { description: "Pays.", inputSchema, execute } },
     name: asked.name ?? undefined,
-    passages,
+    passages: asked.moderated && !asked.searching ? undefined : passages,
+    guard: asked.moderated ? moderate : undefined,
+    steer: asked.moderated, // As in Python.
     onAnswer,
     waitUntil: (promise) => (stored = promise),
-  });
+  }).catch((error) => assert.match(error.message, /moderation/));
   onStored?.();
+  if (!response) return seen;
   const transport = new ai.DefaultChatTransport({ fetch: async () => response });
   const stream = await transport.reconnectToStream({ chatId: asked.chat });
   const onError = (error) => (seen.error = error.message);

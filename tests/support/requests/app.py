@@ -24,17 +24,31 @@ def arguments(asked, seen):
 
     def search(query):
         seen["query"] = query
-        if asked.get("guard") == "question":
+        if asked.get("guard") == "question" or "Forbidden" in query:
             raise Rejected("We cannot help with that.")
+        if "documents" in asked:
+            count, words = asked["documents"]
+            return [Passage("word " * words, title=f"Page {number}") for number in range(count)]
         return [] if asked.get("in_ask") else [Passage(**at) for at in asked.get("passages", ())]
 
+    def guard(message):
+        seen.setdefault("checked", []).append(message.text)
+        if "Crash" in message.text:
+            raise OSError("The moderation is down.")
+        if "Forbidden" in message.text:
+            raise Rejected("We cannot help with that.")
+
     options = {name: asked.get(name) for name in ("replaces", "regenerate", "name")}
+    if asked.get("moderated"):
+        options |= {"guard": guard} | ({} if asked.get("searching") else {"passages": None})
     question = {"id": asked["id"], "role": "user", "content": content}
-    return question, {**options, "format": FORMAT, "passages": search}
+    return question, {"format": FORMAT, "passages": search, **options}
 
 
 def pay(asked, seen):
     seen["paid"] += 1
+    if asked.get("objects") == "tool":
+        raise Withdrawn("This answer was not fit to show.")
     return f"Receipt for {asked['text']}"
 
 
@@ -61,6 +75,7 @@ def check(asked, text):
 
 def result(answer, seen, others):
     fields = {name: getattr(answer, name) for name in ("text", "ending", "token_budget", "hidden")}
+    fields |= {"error": str(answer.error)} if isinstance(answer.error, Withdrawn) else {}
     return fields | seen | {"meanwhile": next(iter(others), None)}
 
 
@@ -86,6 +101,8 @@ async def with_openai():
         async def run_tool(call):
             if sends_another(asked, seen):
                 others.append(await send(store, asked["meanwhile"]))
+            if asked.get("stops"):
+                await chat.stop()
             return pay(asked, seen)
 
         async def wait():
@@ -118,6 +135,8 @@ def with_anthropic():
         def run_tool(call):
             if sends_another(asked, seen):
                 others.append(send(store, asked["meanwhile"]))
+            if asked.get("stops"):
+                chat.stop()
             return pay(asked, seen)
 
         chat = store.context(asked["chat"], tools=TOOLS, **settings(asked))

@@ -8,8 +8,13 @@ An app takes a question as `{"chat": …, "id": …, "text": …}`, and returns 
 - `passages`: what the app's search finds. With `in_ask`, the app adds their texts itself.
 - `replaces` or `regenerate`.
 - `name`: its sender's.
-- `meanwhile`: another question, which is sent while the first call of the tool runs.
+- `meanwhile`: another question, which is sent while the first call of the tool runs. With
+  `stops`, the user then presses stop.
 - `guard`: `question` or `answer`, which the app's own guard then objects to.
+- `moderated`: with the option `guard`, which refuses "Forbidden" and crashes at "Crash". The result
+  has what it got as `checked`. Unless it is `searching` too, such a question has no passages.
+- `objects`: `tool` or in TypeScript `onAnswer`, which then raises `Withdrawn`.
+- `documents`: a count and a size, for passages that would not fit into a line of this protocol.
 - In TypeScript, `responses` for that API of OpenAI, and `stream` to return a stream of UI messages.
   Its errors are worded by the `writer`, or are their own `message`.
 

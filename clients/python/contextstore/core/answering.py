@@ -4,22 +4,33 @@
 """
 
 import inspect
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
 
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
-from contextstore.core.errors import TOOL_FAILED, Stopped, ToolError, TurnTaken, Withdrawn
+from contextstore.core.errors import (
+    TOOL_FAILED,
+    ContextStoreError,
+    Stopped,
+    ToolError,
+    TurnTaken,
+    Withdrawn,
+    made_verdicts,
+)
 from contextstore.core.exchange import Steps, logger
+from contextstore.core.failures import reason_of
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
 from contextstore.core.passages import Passages, as_json
 from contextstore.core.refusals import AskAgain, refusal_in
-from contextstore.core.responses import ToolCall, Window
+from contextstore.core.responses import ToolCall, UserMessage, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
+from contextstore.core.verdicts import verdict_in
 
 TOGETHER_MAX = 16
 """How many calls of tools that only read may run at once."""
@@ -64,6 +75,7 @@ class Job:
     needs_approval: Collection[str] | Callable[[ToolCall], bool]
     steps_max: int
     passages: Passages | Callable[[str], Any] | None = None
+    guard: Callable[[UserMessage], Any] | None = None
 
     def __post_init__(self) -> None:
         # A string is a collection too, and a coroutine is always true.
@@ -73,11 +85,17 @@ class Job:
             raise TypeError(UNGUARDED)
         if isinstance(self.passages, str | Mapping):
             raise TypeError("passages takes a list, or a function that returns one.")
+        if not (self.guard is None or callable(self.guard)):
+            raise TypeError("guard takes a function, which raises Rejected to refuse a message.")
 
     @property
     def begin_fields(self) -> JsonObject:
         """The options of the request that begins the turn."""
         fields = {**self.options, "passages": None if self.passages is None else True}
+        fields |= {
+            "searches": callable(self.passages) or None,
+            "guard": callable(self.guard) or None,
+        }
         if callable(self.needs_approval):
             return {**fields, "may_need_approval": True}
         return {**fields, "needs_approval": [*self.needs_approval] or None}
@@ -108,7 +126,9 @@ class Job:
 
     def _answer(self, is_new: bool, error: BaseException | None) -> Answer:
         turn = self.turn
-        error = error if turn.withdrawal is None else Withdrawn(turn.withdrawal)
+        if turn.withdrawal is not None and not isinstance(error, Withdrawn):
+            is_own = turn.rejection is not None and reason_of(turn.rejection) == turn.withdrawal
+            error = turn.rejection if is_own else Withdrawn(turn.withdrawal)
         if isinstance(error, Withdrawn):
             return Answer("", "failed", is_new, error)
         if turn.is_handed_over:  # The worker that finishes it has the new answer.
@@ -133,11 +153,11 @@ class AskModel:
 
 
 @dataclass(frozen=True)
-class FindPassages:
-    """Call the app's function with the question's text, and send back what it returns."""
+class CallApp:
+    """Call the app's guard or its function for passages, and send back what it returns."""
 
-    find: Callable[[str], Any]
-    query: str
+    function: Callable[[Any], Any]
+    argument: UserMessage | str
 
 
 @dataclass(frozen=True)
@@ -153,16 +173,26 @@ class Returned:
     error: Exception | None = None
 
 
-Work = AskModel | FindPassages | RunTools | Steps[Any]
+Work = AskModel | CallApp | RunTools | Steps[Any]
 """The next thing to do. For `Steps`, make their requests to the store, and send back the result."""
 
 
 def take_steps(job: Job) -> Generator[Work, Any]:
-    """Answer until the turn has ended or is paused."""
+    """Answer until the turn has ended or is paused. A verdict is raised as the app has made it,
+    whatever a framework has wrapped around it."""
+    try:
+        yield from _take_steps(job)
+    except Exception as error:
+        if (verdict := verdict_in(error)) is None or verdict is error:
+            raise
+        raise verdict from None
+
+
+def _take_steps(job: Job) -> Generator[Work, Any]:
     turn, asked = job.turn, 0
     turn.may_start_early = job.run_tool is not None and not callable(job.needs_approval)
-    if passages := (yield from _find_passages(job)):
-        yield turn.give_passages(passages, job.read)
+    yield from _check(job)
+    passages = yield from _give_passages(job)
     while turn.state == "running":
         if job.run_tool is None and turn.open_calls and asked:
             yield turn.pause(turn.open_calls)  # The framework has left them without results.
@@ -180,24 +210,70 @@ def take_steps(job: Job) -> Generator[Work, Any]:
                     yield turn.give_passages(passages, job.read)
 
 
-def _find_passages(job: Job) -> Generator[Work, Any, list[JsonObject]]:
+def _check(job: Job) -> Generator[Work, Any]:
+    """Give each message that the node has listed to the app's function, and note the verdict."""
+    turn = job.turn
+    listed, rejected, turn.unchecked = turn.unchecked, set[int](), []
+    for entry in listed:
+        if (seq := entry["message"]["seq"]) in rejected:
+            continue
+        turn.lease.check_running()
+        if (verdict := (yield from _verdict_on(job, entry))) is None:
+            turn.passed.append(entry["key"])
+        else:
+            rejected.add(seq)
+            yield turn.reject(entry["key"], verdict)
+
+
+def _verdict_on(job: Job, entry: JsonObject) -> Generator[Work, Any, Withdrawn | None]:
+    stored, text = entry["message"], entry["text"]
+    try:
+        if entry["check"] == "passages":
+            assert callable(job.passages)
+            as_json((yield CallApp(job.passages, text)))  # A generator runs only when it is read.
+            return None
+        assert job.guard is not None
+        fields = stored["parts"], stored["seq"], stored.get("id"), stored["metadata"]
+        result = yield CallApp(job.guard, UserMessage(text, *fields))
+    except Exception as error:
+        if (verdict := verdict_in(error)) is None:
+            raise
+        return verdict
+    # A guard that returns its verdict would otherwise let everything pass.
+    if isinstance(result, bool | Exception | Generator | AsyncGenerator):
+        raise TypeError("A guard raises Rejected to refuse a message, and otherwise returns None.")
+    return None
+
+
+def _give_passages(job: Job) -> Generator[Work, Any, list[JsonObject]]:
     found, query = job.passages, job.turn.query
     if found is None or query is None or job.turn.state != "running":
         return []
     job.turn.is_searching = True
-    given = (yield FindPassages(found, query)) if callable(found) else found
+    given = (yield CallApp(found, query)) if callable(found) else found
     passages = as_json(given)
     job.turn.is_searching = False
+    if passages or callable(found):  # The node must hear that the question has passed.
+        yield job.turn.give_passages(passages, job.read)
     return passages
+
+
+def _window(job: Job) -> Generator[Work, Any, Window[Any]]:
+    """Return the model's next input, once all that it has was checked."""
+    while True:
+        yield from _check(job)
+        if (window := (yield job.turn.checked_window(job.read))) is not None:
+            return window  # type: ignore[no-any-return]
 
 
 def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     """Returns False if the provider has refused the window, and the node has another one."""
     turn, runs_tools = job.turn, job.run_tool is not None
-    window = yield turn.window(job.read)
+    window = yield from _window(job)
     has_own_tools = not runs_tools and bool(window.body.keys() & {"tools", "toolConfig"})
     if turn.guarded and has_own_tools:
         raise TypeError(f"These tools need an approval: {', '.join(turn.guarded)}. {UNGUARDED}")
+    made_verdicts.set([])
     output = Output(turn, job.read, window, runs_tools)
     try:
         whole = yield AskModel(window, output)
@@ -206,7 +282,8 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
         return False
     except Exception as error:
         yield output.hand_in_results()
-        if (yield output.may_ask_again(refusal_in(error), error)):
+        refusal = None if verdict_in(error) else refusal_in(error)
+        if (yield output.may_ask_again(refusal, error)):
             return False
         raise
     return True
@@ -227,6 +304,11 @@ def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any]:
             return
     returned = yield RunTools(calls)
     results = [*map(_message, calls, returned, strict=False)]
+    if verdict := next(filter(None, (verdict_in(each.error) for each in returned)), None):
+        for result in results:  # The model must know which calls have run.
+            with suppress(ContextStoreError):
+                yield turn.hand_in(result)
+        raise verdict
     try:
         while results:
             result = results.pop(0)
@@ -238,6 +320,8 @@ def _run_or_pause(job: Job, read: WindowRead | None) -> Generator[Work, Any]:
 
 
 def _message(call: ToolCall, returned: Returned) -> JsonObject:
+    if verdict_in(returned.error) is not None:
+        return error_message(call, TOOL_FAILED)
     try:
         if returned.error is not None:
             raise returned.error

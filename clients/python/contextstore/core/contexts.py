@@ -338,6 +338,8 @@ class ContextCalls:
         self._note_incarnation(response, has_window=False)  # The turn is bound by itself.
         if read is None or "token" not in result:
             return result, None
+        if "window" not in result and "unchecked" in result:  # The chat's own would have them.
+            return result, None
         if "window" not in result:  # It was too large or too slow for that response.
             return result, (yield from self.window(read))
         return result, self._window(read, held, result.pop("window"))

@@ -3,6 +3,7 @@
 import json
 from collections import deque
 from collections.abc import Mapping
+from contextvars import ContextVar
 from typing import Any
 
 from contextstore.core.responses import Appended
@@ -84,7 +85,10 @@ class Stopped(Conflict):
 TOOL_FAILED = "The call has failed with an error."
 """What the model reads if a tool raises. An exception's own text may have secrets."""
 
-_marked_texts: deque[str] = deque(maxlen=1_000)
+_marked: deque[tuple[str, type[Exception]]] = deque(maxlen=1_000)
+
+made_verdicts: ContextVar[list[Withdrawn] | None] = ContextVar("made_verdicts", default=None)
+"""The verdicts that the present call of `ask` has made, even if a framework has caught them."""
 
 
 class _Marked(Exception):
@@ -92,13 +96,18 @@ class _Marked(Exception):
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)
-        _marked_texts.append(str(self))
+        _marked.append((str(self), type(self)))
 
 
 def was_marked(text: object) -> bool:
     """Whether a recent `AnswerError` or `ToolError` had this text. A framework passes on only the
     text of what it has caught."""
-    return text in _marked_texts.copy()
+    return marked_type(text) is not None
+
+
+def marked_type(text: object) -> type[Exception] | None:
+    """Return the class of the newest such error."""
+    return next((kind for known, kind in reversed(_marked.copy()) if known == text), None)
 
 
 class AnswerError(_Marked):
@@ -107,13 +116,18 @@ class AnswerError(_Marked):
 
 
 class Withdrawn(AnswerError):
-    """Raise this in `ask` if your own guard objects to the answer. Pages show the text in its
-    place, and no model reads the answer again. Its tool calls stay in the window."""
+    """Raise this in any function that `respond` calls, if you object to the answer. Pages show the
+    text in its place, and no model reads the answer again. Its tool calls stay in the window."""
+
+    def __init__(self, *arguments: object) -> None:
+        super().__init__(*arguments)
+        if (made := made_verdicts.get()) is not None:
+            made.append(self)
 
 
 class Rejected(Withdrawn):
-    """The same for a question, which is then withdrawn together with any answer. You can also raise
-    it in the function that finds the passages."""
+    """The same for a question, which is then withdrawn together with any answer. In a guard or in
+    the function that finds passages, it takes only the message that the function has got."""
 
 
 class ToolError(_Marked):

@@ -55,8 +55,12 @@ def failure_fields(error: object) -> JsonObject:
     fields: JsonObject = {name: text[:CHARS_MAX] for name, text in texts.items() if text}
     if isinstance(error, Withdrawn):
         scope = "question" if isinstance(error, Rejected) else "answer"
-        return {"error": "This answer was withdrawn.", **fields, "withdraw": scope}
+        return {**fields, "error": reason_of(error), "withdraw": scope}
     return fields | ({"refusal": refusal} if (refusal := refusal_in(error)) else {})
+
+
+def reason_of(verdict: Withdrawn) -> str:
+    return str(verdict)[:CHARS_MAX] or "This answer was withdrawn."
 
 
 def _reason_for_user(error: object) -> str | None:

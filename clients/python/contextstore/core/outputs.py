@@ -34,6 +34,7 @@ from contextstore.core.running_calls import RunningCalls, running_ids
 from contextstore.core.turns import TurnCalls
 from contextstore.core.ui_parts import STEP_START, UiParts, is_tool_part, is_waiting
 from contextstore.core.unseen_tools import is_first_request
+from contextstore.core.verdicts import verdict_in_chunk, verdict_quoted_in
 
 FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
 """Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
@@ -223,7 +224,12 @@ class Output:
 
     def _store(self, whole: Any, has_more: bool) -> Steps[None]:
         """Store whole messages in place of the text that was shown for them."""
-        turn, messages = self._turn, [*map(without_exceptions, extract_messages([whole]))]
+        turn, given = self._turn, extract_messages([whole])
+        verdict = verdict_quoted_in([message for message in given if not is_by_model(message)])
+        messages = [*map(without_exceptions, given)]
+        if verdict is not None:  # The results of calls that have run stay, so they go with it.
+            turn.draft.held += messages
+            raise verdict
         self._reasons = reasons_in(whole[-1] if isinstance(whole, list | tuple) else whole)
         if len(messages) == 1:  # Several may have calls that an SDK has run.
             yield from self._check_not_refused()
@@ -273,6 +279,8 @@ class Output:
 
     def _add_ui_chunk(self, chunk: JsonObject) -> Steps[None]:
         ui, draft, kind = self._ui or self._begin_ui(), self._turn.draft, chunk["type"]
+        if (verdict := verdict_in_chunk(chunk)) is not None:
+            raise verdict
         if self._begins_unmarked_step(chunk):
             self._begin_step(ui)
         if kind.startswith(("text-", "reasoning-")) and kind != "reasoning-file":

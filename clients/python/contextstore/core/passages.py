@@ -4,13 +4,16 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from contextstore.core.messages import JsonObject, json_value
+from contextstore.core.messages import JsonObject, encode, json_value
 from contextstore.core.responses import Passage
 
 Passages = Iterable[Passage | Mapping[str, Any] | str]
 
 PASSAGES_MAX = 1_000
 """How many passages the node takes for one answer."""
+
+REQUEST_BYTES_MAX = 3 << 20
+"""How much of them to send. By default, a node takes requests of 4 MiB."""
 
 
 def as_json(given: Passages | None) -> list[JsonObject]:
@@ -20,6 +23,18 @@ def as_json(given: Passages | None) -> list[JsonObject]:
     passages = map(_passage, given or ())
     # One without the field is the app's mistake, which the node reports.
     return [each for each in passages if each.get("text", True)]
+
+
+def for_request(passages: list[JsonObject], bytes_max: int) -> list[JsonObject]:
+    """Return those that fit into one request, in their order. The node fits them to all else."""
+    kept = list[JsonObject]()
+    for number, passage in enumerate(passages[:PASSAGES_MAX], 1):
+        if (size := len(encode(passage))) <= bytes_max:
+            bytes_max -= size
+            # Its number stays the same, although an earlier one is left out.
+            is_moved = number > len(kept) + 1 and not passage.get("id")
+            kept.append({**passage, "id": str(number)} if is_moved else passage)
+    return kept
 
 
 def _passage(given: Passage | Mapping[str, Any] | str) -> JsonObject:

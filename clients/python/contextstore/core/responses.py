@@ -189,6 +189,19 @@ class Passage:
 
 
 @dataclass(frozen=True)
+class UserMessage:
+    """A message that a user has sent, as a guard gets it."""
+
+    text: str
+    """Its text parts, each on a line."""
+    parts: list[dict[str, Any]]
+    """All its stored parts. A large file is a path, which `Context.file` reads."""
+    seq: int
+    id: str | None
+    metadata: dict[str, Any]
+
+
+@dataclass(frozen=True)
 class Decision:
     """A person's decision about a tool call at which a turn is paused. Pass it to `respond` or
     `turn` in place of a question."""

@@ -21,18 +21,20 @@ from contextstore.core.errors import (
     NotFound,
     Rejected,
     Stopped,
+    StorageLimitExceeded,
+    TooLarge,
     Unavailable,
     Withdrawn,
 )
 from contextstore.core.exchange import Pause, Response, Steps, logger
-from contextstore.core.failures import failure_fields
+from contextstore.core.failures import failure_fields, reason_of
 from contextstore.core.heartbeats import REFUSALS, Heartbeat
 from contextstore.core.items import is_by_model, is_response
 from contextstore.core.leases import Lease, Role
 from contextstore.core.live import TIMEOUT_S, LiveChannel
 from contextstore.core.messages import JsonObject, encode, extract_messages
 from contextstore.core.pages import ChatRequest
-from contextstore.core.passages import PASSAGES_MAX
+from contextstore.core.passages import REQUEST_BYTES_MAX, for_request
 from contextstore.core.refused_results import send_results
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
@@ -47,11 +49,17 @@ WAIT_S = 2.0
 SKIPPED_SAVES_S = 10.0
 """For how long pages get no new parts, after a save has found the store down."""
 
+WINDOW_TRIES = 3
+"""How often a turn with a guard asks for a window that the node was too busy to send."""
+
 WAITING_TURN_BYTES = 64 << 10
 """What a turn that waits for the store is taken to hold besides its request."""
 
 
-_POLL_FIELDS = "token", "regenerate", "hold_calls", "may_need_approval", "recovery", "passages"
+_POLL_FIELDS = (
+    *("token", "regenerate", "hold_calls", "may_need_approval", "recovery"),
+    *("passages", "searches", "guard"),
+)
 
 
 class HandOver(BaseException):
@@ -94,6 +102,12 @@ class TurnCalls:
         """The text of the questions, if the answer needs the passages that this worker has."""
         self.is_searching = False
         """Whether the app is finding those passages. It then sees no other question."""
+        self.unchecked: list[JsonObject] = []
+        """The messages that the app has to check before the node hands a window out."""
+        self.passed: list[str] = []
+        """The keys of those that it has passed. They go with the next write."""
+        self.rejection: Withdrawn | None = None
+        """The app's newest verdict on one of them."""
         self.withdrawal: str | None = None
         """The reason, if somebody else has withdrawn the answer that this worker was writing."""
         self.token_budget: int | None = None
@@ -110,6 +124,9 @@ class TurnCalls:
         """Goes with each write, because the node does not remember it."""
         self._is_leaving = self._can_hand_over = self._is_writer_silent = False
         self._skips_saves_until = 0.0
+        self._last_seq = 0
+        """The answer's newest message that a response has named."""
+        self._is_given_up = False
         self._window: tuple[WindowRead, Window] | None = None
         """The window that came with the beginning, until the app takes it."""
         self._finish_reason: object = None
@@ -298,6 +315,24 @@ class TurnCalls:
             return (yield from self._context.window(read))
         return early[1] if early and early[0] == read else (yield from self.step((), read))
 
+    def checked_window(self, read: WindowRead) -> Steps[Window | None]:
+        """As `window`, but never the chat's own. Returns None if messages are `unchecked`."""
+        early, self._window = self._window, None
+        if early and early[0] == read:
+            return early[1]
+        for _ in range(WINDOW_TRIES):
+            response, window = yield from self._exchange({}, read)
+            self._check_not_ended()
+            if window or self.unchecked:
+                return window
+        problem = response.get("window_error", {}).get("message", "")
+        raise ContextStoreError(f"The store has no window for the answer's next step. {problem}")
+
+    def reject(self, key: str, verdict: Withdrawn) -> Steps[None]:
+        """Reject one of the `unchecked` messages. Raises `Stopped` if it is the turn's question."""
+        self.rejection = verdict
+        yield from self._write({"reject": {"key": key, "reason": reason_of(verdict)}}, None)
+
     def append(
         self, messages: Sequence[Any], read: WindowRead | None = None, seen: Window | None = None
     ) -> Steps[Window | None]:
@@ -320,10 +355,20 @@ class TurnCalls:
     def give_passages(self, passages: list[JsonObject], read: WindowRead) -> Steps[None]:
         """Put passages into the window, and begin the draft with their sources. These replace any
         that the draft has from a request that was refused."""
-        response, window = yield from self._exchange({"passages": passages[:PASSAGES_MAX]}, read)
+        bytes_max = REQUEST_BYTES_MAX
+        while True:
+            sent = for_request(passages, bytes_max)
+            try:
+                response, window = yield from self._exchange({"passages": sent}, read)
+                break
+            except (TooLarge, InvalidRequest) as error:  # The node or a proxy has a lower limit.
+                is_large = isinstance(error, TooLarge) or error.details.get("field") == "body"
+                if not (sent and is_large):
+                    raise
+                bytes_max = len(encode(sent)) // 2
         self._window = (read, window) if window else None
         if (count := response.get("passages", 0)) < len(passages):
-            text = "Only %d of %d passages fit the budget of %s."
+            text = "Only %d of %d passages fit the budget and the limits of %s."
             logger.warning(text, count, len(passages), self.path)
         draft = self.draft
         stored = [each for each in self._sources if each not in draft.parts]
@@ -392,12 +437,14 @@ class TurnCalls:
             return send() if timeout_s else self._patiently(send, body)
 
         try:
-            response, window = yield from send_results(post, body | self._steering)
+            response, window = yield from send_results(post, self._completed(body))
         except ContextStoreError as error:
             if error.code == "turn_ended":
                 self.lease.state = error.details["state"]
+                self.withdrawal = error.details.get("withdrawn")
             self.lease.take_role("streaming")
             raise
+        self.passed = []
         if "draft" in response:
             # The node puts the result of a UI message's call into that message.
             last = body["messages"][-1]
@@ -412,6 +459,10 @@ class TurnCalls:
             self.lease.check_running()
         return response, window
 
+    def _completed(self, body: JsonObject) -> JsonObject:
+        """Add what goes with any write."""
+        return body | self._steering | ({"passed": self.passed} if self.passed else {})
+
     def _patiently[T](self, send: Callable[[], Steps[T]], body: JsonObject) -> Steps[T]:
         """Repeat a request until the store is back, as long as memory allows."""
         try:
@@ -425,7 +476,7 @@ class TurnCalls:
                 try:
                     return (yield from send())
                 except Unavailable:
-                    if self.lease.role == "left":
+                    if self._is_given_up if "withdraw" in body else self.lease.role == "left":
                         raise
                 yield Pause(1.0)
         finally:
@@ -444,8 +495,12 @@ class TurnCalls:
     def leave(self, error: object = None, timeout_s: float | None = None) -> Steps[None]:
         """Give the turn up, unless it has ended. `error` has interrupted it, or is None."""
         role, self.lease.role = self.lease.role, "left"
-        # After `Unavailable` this would only wait again. The node ends the turn by itself.
-        if role == "left" or isinstance(error, Unavailable) or self.ending not in (None, "stopped"):
+        self._is_given_up |= isinstance(error, SystemExit)
+        is_over = role == "left" or self.ending not in (None, "stopped")
+        # A verdict counts whatever has become of the turn. After `Unavailable`, any other ending
+        # would only wait again, and the node ends the turn by itself.
+        is_verdict = isinstance(error, Withdrawn) and role != "waiting"
+        if (is_over and not is_verdict) or isinstance(error, Unavailable):
             return
         ending = self._ending_after(error)
         if ending == "abandoned" and self._can_hand_over:
@@ -455,14 +510,15 @@ class TurnCalls:
         # A write that was cancelled may have stored the text already, and refused text would take
         # the ending with it.
         is_refused = isinstance(error, (*REFUSALS.values(),))
-        if role != "writing" and not is_refused and (rest := self._rest(ending)):
+        if role != "writing" and not (is_refused or is_over) and (rest := self._rest(ending)):
             body["messages"] = rest
         if ending == "failed":
             body |= failure_fields(error)
         if isinstance(error, Rejected) and not self.is_searching:
             body["withdraw"] = "unanswered"  # The guard may mean any question of the window's end.
         try:
-            self._note((yield from self._send_last(body, timeout_s)).json())
+            sending = self._send_verdict(body) if is_verdict else self._send_last(body, timeout_s)
+            self._note((yield from sending).json())
         except Conflict as refusal:
             self.lease.state = refusal.details.get("state", self.state)
             self.withdrawal = refusal.details.get("withdrawn")
@@ -490,10 +546,20 @@ class TurnCalls:
         except ContextStoreError as failure:
             logger.warning("An answer was not handed over: %s", failure.message)
 
+    def _send_verdict(self, body: JsonObject) -> Steps[Response]:
+        """Wait for the store, as a finished answer does. Otherwise the text would stay on pages."""
+        body = body | {"withdraw_seq": self._last_seq or None}
+        try:
+            return (yield from self._patiently(partial(self._send_last, body, None), body))
+        except InvalidRequest, TooLarge, StorageLimitExceeded:
+            if not body.pop("messages", None):
+                raise
+        return (yield from self._patiently(partial(self._send_last, body, None), body))
+
     def _send_last(self, body: JsonObject, timeout_s: float | None) -> Steps[Response]:
         """Send a write of a worker that leaves its turn."""
         send = partial(self._context.send, "POST", self.lease.path, timeout_s=timeout_s)
-        return send_results(lambda each: send(body=each), body | self._steering)
+        return send_results(lambda each: send(body=each), self._completed(body))
 
     def _rest(self, ending: Ending | None) -> list[JsonObject]:
         """Return what the node lacks of an answer that is given up."""
@@ -523,6 +589,9 @@ class TurnCalls:
     def _note(self, response: JsonObject) -> None:
         self.lease.state, self.lease.seq = response["state"], response.get("seq", 0)
         self.messages += response["messages"]
+        seqs = [self.lease.seq, *[message["seq"] for message in response["messages"]]]
+        self._last_seq = max(self._last_seq, *seqs)
+        self.unchecked = response.get("unchecked", [])
         self.calls = [parse_response(ToolCall, each) for each in response.get("calls", ())]
         self.started = response.get("started", [])
         self.undecided = tuple(parse_response(ToolCall, at) for at in response.get("undecided", ()))

@@ -33,9 +33,11 @@ import { AppChanges } from "./app-changes.js";
 import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
+import { Checks, type Guard } from "./checks.js";
 import { ErrorMasks } from "./error-masks.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
 import { approvedIds, markOf, storable, UNRECEIVED, without } from "./forms.js";
+import { lastChunk } from "./forwarding.js";
 import { ENDING, MARKS, OUTCOMES } from "./marks.js";
 import { toModelMessages, withOutputsOnce } from "./model-outputs.js";
 import { findPassages, type Passages } from "./passages.js";
@@ -46,6 +48,7 @@ import { ToolRuns } from "./tool-runs.js";
 import { type Answer, AnswerWriter, type Begun } from "./writer.js";
 
 export type { Writer } from "./answer-stream.js";
+export type { UserMessage } from "./checks.js";
 export { follow, type FollowRouteOptions, resume } from "./follow.js";
 export type { ChatPage, LoadOptions, Stored, Tree } from "./history.js";
 export { load, loadInfo, loadPage, loadTree } from "./history.js";
@@ -56,6 +59,8 @@ export { type WindowHooks, withWindow } from "./steps.js";
 export type { Answer } from "./writer.js";
 
 const WINDOW = { format: "ai-sdk" } as const;
+/** How long a page's response stays open for a verdict of `onAnswer`. */
+const VERDICT_WAIT_MS = 2_000;
 
 /** The options of `respond`, including the SDK's stream options such as `sendSources`. */
 export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
@@ -72,6 +77,11 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   name?: string | undefined;
   /** The metadata to store with a question. What the page has posted as metadata is dropped. */
   metadata?: Record<string, unknown>;
+  /**
+   * Gets each message of a user before any model reads it, and throws `Rejected` to refuse it. Any
+   * other exception fails the answer.
+   */
+  guard?: Guard | undefined;
   /**
    * Texts for this answer only, the best first. Or a function that gets the question's text once it
    * is stored, and returns them.
@@ -101,8 +111,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   /** With `stop`, a new question stops the answer that is being written instead of waiting. */
   ifBusy?: "wait" | "stop";
   /**
-   * Whether the model reads a follow-up after its next tool call, and answers it too. Your callback
-   * does not get that question, so check it before you call `respond`. By default it waits.
+   * Whether the model reads a follow-up after its next tool call, and answers it too. Only `guard`
+   * gets that question, and your callback does not. By default it waits.
    */
   steer?: boolean;
   /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
@@ -121,7 +131,7 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   data?: unknown;
   /**
    * Called in the worker that has ended the answer, so a bot can send it from here. It is not called
-   * for a repeated request, a pause or a handover.
+   * for a repeated request, a pause or a handover. It may throw `Withdrawn`.
    */
   onAnswer?: (answer: Answer) => unknown;
 };
@@ -130,6 +140,7 @@ const OWN_OPTIONS = [
   "owner",
   "name",
   "metadata",
+  "guard",
   "passages",
   "tools",
   "branches",
@@ -201,6 +212,8 @@ export async function respond<TOOLS extends ToolSet = {}>(
   options: AnswerOptions<TOOLS> = {},
 ): Promise<Response> {
   checkOptions(options, [...OWN_OPTIONS, ...STREAM_OPTIONS]);
+  if (options.guard !== undefined && typeof options.guard !== "function")
+    throw new TypeError("guard must be a function, which throws Rejected to refuse a message.");
   const { worker } = chat.shared;
   if (worker.isClosed) return new Response("The server is shutting down.", { status: 503 });
   if ("owner" in options) {
@@ -250,6 +263,8 @@ async function start<TOOLS extends ToolSet>(
     hold_calls: true,
     may_need_approval: judgedNames(tools),
     passages: options.passages && true,
+    searches: typeof options.passages === "function" || undefined,
+    guard: options.guard === undefined ? undefined : true,
     recovery: recoveryOf(context, takeover, options),
   };
   const named = takeover
@@ -270,7 +285,10 @@ async function start<TOOLS extends ToolSet>(
     const position = takeover ? undefined : first.position;
     if (!step.token) return { stream: await followed(context, position) };
     return inAnswerSpan(turn, async () => {
-      const begun = await begunAt(turn, step, id, sent);
+      const checks = new Checks(turn, options);
+      const window = await firstWindow(turn, step, checks);
+      if (Array.isArray(window)) return { stream: streamOf(window) };
+      const begun = { ...begunAt(turn, step, window, id, sent), checks };
       return callModel(turn, begun, ask, own, { ...options, tools }, !takeover);
     });
   };
@@ -327,7 +345,8 @@ async function callModel<TOOLS extends ToolSet>(
   const writer = new AnswerWriter(turn, begun, tools, runs, masks, options.finalTools);
   writer.hasPage = hasPage;
   const start = (id: string) => writer.calls.start(id);
-  const hooks = { start, write: own.writer.write, signal: writer.signal };
+  const noteError = (error: unknown) => void masks.noteVerdict(error);
+  const hooks = { start, noteError, write: own.writer.write, signal: writer.signal };
   const masksErrors = options.redactToolErrors ?? !options.onError;
   const chunks = own.read(approvedIds(answer));
   const guarded = tools && { tools: runs.guarded(tools, hooks, masksErrors) };
@@ -369,7 +388,9 @@ async function callModel<TOOLS extends ToolSet>(
     writer.isSearching = true;
     const passages = await findPassages(options.passages, begun.query);
     writer.isSearching = false;
-    const given = passages.length ? await writer.givePassages(passages) : undefined;
+    // The node must hear that the question has passed the function, even if that has found nothing.
+    const hasSearched = typeof options.passages === "function" && begun.query !== undefined;
+    const given = passages.length || hasSearched ? await writer.givePassages(passages) : undefined;
     own.setSources(given?.sources);
     own.onRefusal = async (refusal) => {
       if (!writer.mayAskAgain(own.stepCount, refusal)) return false;
@@ -379,13 +400,20 @@ async function callModel<TOOLS extends ToolSet>(
         step = await writer.givePassagesAgain(passages);
         own.setSources(step?.sources);
       }
-      if (!step?.window) return false;
+      const next = await writer.windowAfter(step);
+      if (!next) return false;
       writer.noteAskedAgain();
-      await askWith(step.window, false);
+      await askWith(next, false);
       return true;
     };
-    await askWith(given ? await windowOf(turn, given) : window, true);
-  } catch (error) {
+    let first = given ? given.window : window;
+    if (given?.unchecked) first = await writer.windowAfter(given);
+    else first ??= await turn.context.window("ai-sdk"); // It was too large for that response.
+    if (!first && !writer.signal.aborted)
+      throw new Error("The store has no window for the answer.");
+    await askWith(first ?? window, true);
+  } catch (thrown) {
+    const error = masks.noteVerdict(thrown) ?? thrown;
     await writer.finish("failed", failureOf(error)); // So the next try need not wait for this one.
     if (!(error instanceof AnswerError)) throw error;
     return { stream: streamOf([{ type: "error", errorText: error.message }]) };
@@ -396,17 +424,27 @@ async function callModel<TOOLS extends ToolSet>(
     start: (controller) => void (page = controller),
     cancel: () => void (writer.hasPage = false),
   });
-  const written = writer
-    .write(chunks, (chunk) => writer.hasPage && page.enqueue(chunk))
-    .finally(() => writer.hasPage && page.close());
-  const tell = async () =>
-    void (writer.answer && (await options.onAnswer?.({ ...writer.answer, ...turn.remedies })));
-  const stored = written.then(async () => {
-    const told = tell().catch((error) =>
-      console.error("contextstore: onAnswer has failed.", error),
-    );
-    await Promise.all([told, writer.storeLateResults()]);
-  });
+  const show = (chunk: UIMessageChunk) => writer.hasPage && page.enqueue(chunk);
+  const close = () => {
+    if (writer.hasPage) page.close();
+    writer.hasPage = false;
+  };
+  const tell = async () => {
+    const timer = setTimeout(close, VERDICT_WAIT_MS);
+    try {
+      if (writer.answer) await options.onAnswer?.({ ...writer.answer, ...turn.remedies });
+    } catch (error) {
+      if (!masks.noteVerdict(error)) console.error("contextstore: onAnswer has failed.", error);
+    }
+    await writer.withdraw(show);
+    clearTimeout(timer);
+    close();
+  };
+  const stored = writer
+    .write(chunks, show)
+    .then(() => Promise.all([tell(), writer.storeLateResults()]))
+    .then(() => writer.withdraw()) // A tool that has outlived the answer may object too.
+    .finally(close);
   return { stream, stored };
 }
 
@@ -443,18 +481,18 @@ function toChunks(
 }
 
 /** Return where the answer of a turn goes on. `sent` is the message that its page has posted. */
-async function begunAt(
+function begunAt(
   turn: TurnCalls<Context>,
   step: TurnStep,
+  window: Begun["window"],
   id: string,
   sent: UIMessage | undefined,
-): Promise<Begun> {
+): Omit<Begun, "checks"> {
   const { parts = [], metadata, usage } = step.draft ?? {};
   const shown = sent?.role === "assistant" ? sent : undefined;
   const draft = { id: shown?.id ?? id, role: "assistant", parts, metadata } as UIMessage;
   // The outcomes belong to the parts, which each save has again.
   const answer = without(draft, UNRECEIVED, ...MARKS.filter((name) => name !== OUTCOMES));
-  const window = await windowOf(turn, step);
   // The window shows denied calls as finished. Undo that, because the browser is only told if the
   // SDK finishes them itself. The window also renames a call that has an earlier one's id, but the
   // call has to run under the id that the node and the page know.
@@ -477,14 +515,38 @@ async function begunAt(
   return { answer, draftId, window, usage, earlier, hadEnding, approvals, query: step.query };
 }
 
-/** Return the window of a turn that this request has begun. If that fails, so does the turn. */
-async function windowOf(turn: TurnCalls<Context>, step: TurnStep): Promise<Begun["window"]> {
+/**
+ * Return the window of a turn that this request has begun, once the app has checked what it has. If
+ * the turn ends before that, return the chunks for its page. If this fails, so does the turn.
+ */
+async function firstWindow(
+  turn: TurnCalls<Context>,
+  step: TurnStep,
+  checks: Checks,
+): Promise<Begun["window"] | UIMessageChunk[]> {
+  const { signal } = turn.stopping;
+  const write = (body: object, read?: typeof WINDOW) =>
+    turn.write(body, undefined, read).catch((error) => {
+      if (!signal.aborted) throw error;
+      return undefined;
+    });
+  // No follow-up may join a question whose passages are still to come.
+  const read = () => write(step.query === undefined ? {} : { steer: false }, WINDOW);
   try {
-    return step.window ?? (await turn.context.window("ai-sdk"));
+    if (!step.unchecked) return step.window ?? (await turn.context.window("ai-sdk"));
+    const window = await new Promise<TurnStep["window"]>((done, failed) => {
+      signal.addEventListener("abort", () => turn.failure && failed(turn.failure)); // It may hang.
+      checks.window(step, write, read).then(done, failed);
+    });
+    if (window) return window;
   } catch (error) {
     await turn.write({ ending: "failed", ...failureOf(error) }).catch(() => turn.leave());
-    throw error;
+    if (!(error instanceof AnswerError)) throw error;
+    return [{ type: "error", errorText: error.message }];
   }
+  if (turn.withdrawal) return [{ type: "error", errorText: turn.withdrawal }];
+  if (turn.state === "stopped") await write({ ending: "stopped" }); // This closes its draft.
+  return [lastChunk(turn.state === "stopped" ? "stopped" : "abandoned")];
 }
 
 /** Stream the answer that another worker is writing, or has written. */

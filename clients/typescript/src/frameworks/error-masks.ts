@@ -7,7 +7,9 @@ import {
   FrameworkError,
   reasonForUser,
   refusalIn,
+  verdictIn,
   wasMarked,
+  type Withdrawn,
 } from "../failures.js";
 
 export const ANSWER_FAILED = "The answer has failed. Try again.";
@@ -21,6 +23,9 @@ interface Options {
 
 /** Masks the errors of one answer. */
 export class ErrorMasks {
+  /** Gets each verdict among the errors, wherever the app has thrown it. */
+  onVerdict = (_: Withdrawn) => {};
+
   /** By each text that `onError` has returned, the newest error that it stands for. */
   private readonly errors = new Map<string, unknown>();
   /** What the SDK has said about invalid arguments. It repeats that as the call's result. */
@@ -30,13 +35,22 @@ export class ErrorMasks {
 
   /** Return the words for an error. The app's own `onError` gets it, or else the log does. */
   readonly onError = (error: any): string => {
+    error = this.noteVerdict(error) ?? error;
     const text = wasMarked(error?.message) ? error.message : this.wordsFor(error);
     this.errors.set(text, error);
     return text;
   };
 
+  /** Report the verdict in an error or in its text, and return it, if there is one. */
+  noteVerdict(error: unknown): Withdrawn | undefined {
+    const verdict = verdictIn(error);
+    if (verdict) this.onVerdict(verdict);
+    return verdict;
+  }
+
   /** Return a chunk without the text of a tool's exception. */
   masked(chunk: UIMessageChunk): UIMessageChunk {
+    if ("errorText" in chunk) this.noteVerdict(chunk.errorText);
     if (chunk.type === "tool-input-error") this.refusals.add(chunk.errorText);
     // A provider needs the results of its own tools back as they were.
     if (chunk.type !== "tool-output-error" || chunk.providerExecuted) return chunk;

@@ -29,6 +29,8 @@ export interface RunHooks {
   start(id: string): Promise<boolean>;
   /** Adds a chunk to the answer. */
   write(chunk: UIMessageChunk): void;
+  /** Gets a tool's exception, which may be the app's verdict on the answer. */
+  noteError(error: unknown): void;
   /** Aborted as soon as the answer is stopped. The model's signal may wait for other calls. */
   signal: AbortSignal;
 }
@@ -86,6 +88,7 @@ export class ToolRuns {
         .then(asJson);
       this.results.set(id, resultOf(id, running, abortSignal));
       return running.catch((error) => {
+        hooks.noteError(error);
         if (!masksErrors || abortSignal.aborted || error instanceof ToolError) throw error;
         console.error("contextstore: a tool has thrown an error.", error);
         throw new ToolError(TOOL_FAILED);

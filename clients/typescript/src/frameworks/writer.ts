@@ -8,11 +8,18 @@ import {
   type UIMessage,
   type UIMessageChunk,
 } from "ai";
-import type { Message, MessageUsage } from "../api.js";
+import type { Message, MessageUsage, Passage } from "../api.js";
 import type { Context } from "../context.js";
 import type { Ending } from "../endings.js";
 import { Conflict, Unavailable } from "../errors.js";
-import { ERROR_TYPE, type Failure, failureOf, FOLLOWS_TOOLS, type Refusal } from "../failures.js";
+import {
+  ERROR_TYPE,
+  type Failure,
+  failureOf,
+  FOLLOWS_TOOLS,
+  type Refusal,
+  type Withdrawn,
+} from "../failures.js";
 import { warnOnce } from "../settings.js";
 import type { Step as TurnStep, TurnCalls, WindowRead } from "../turn-calls.js";
 import type { Window } from "../window.js";
@@ -21,6 +28,7 @@ import type { Approvals } from "./approvals.js";
 import type { AppChanges } from "./app-changes.js";
 import { CallStarts } from "./call-starts.js";
 import { withCall } from "./calls.js";
+import type { Checks } from "./checks.js";
 import { Draft } from "./draft.js";
 import type { ErrorMasks } from "./error-masks.js";
 import { approvedIds, isWaiting, lastCalls, undecidedCalls, UNRECEIVED } from "./forms.js";
@@ -29,7 +37,7 @@ import { withInnerFitted } from "./inner-parts.js";
 import { withJoinedText } from "./joined-text.js";
 import { ENDING, ERROR } from "./marks.js";
 import { toModelMessages, withModelOutput, withModelOutputs } from "./model-outputs.js";
-import { PASSAGES_MAX } from "./passages.js";
+import { sendPassages } from "./passages.js";
 import type { ToolRuns } from "./tool-runs.js";
 import { HANDED_OVER } from "./relay.js";
 import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-inputs.js";
@@ -64,6 +72,7 @@ export interface Begun {
   /** Whether the browser's copy already has an `ending`, which must then be overwritten. */
   hadEnding?: boolean;
   approvals: Approvals;
+  checks: Checks;
   /** The text for which to find passages, if the answer needs them. */
   query?: string;
 }
@@ -103,6 +112,9 @@ export class AnswerWriter {
   private billed: { steps: number; usage?: MessageUsage };
   /** The window that the model has read last. */
   private window: Window<"ai-sdk">;
+  /** The app's objection to the answer, and whether the node has it. */
+  private verdict: Withdrawn | undefined;
+  private isVerdictSent = false;
   /** Whether this worker gives the answer up, because it shuts down. */
   private isLeaving = false;
   private readonly stopListening: () => void;
@@ -135,6 +147,7 @@ export class AnswerWriter {
     this.reader = new AnswerReader(answer, this.signal, (form) => this.draft.update(form));
     const betweenSteps = () => this.leaveBetweenSteps();
     this.calls = new CallStarts(turn, this.reader, this.draft, runs, begun.approvals, betweenSteps);
+    masks.onVerdict = (verdict) => turn.fail((this.verdict ??= verdict));
     if (this.signal.aborted) this.abortRun();
     this.signal.addEventListener("abort", () => this.abortRun());
     this.stopListening = worker.onClosed(() => this.leave());
@@ -172,9 +185,8 @@ export class AnswerWriter {
   }
 
   /** Put passages into the window, before the model is called. */
-  async givePassages(passages: object[]): Promise<TurnStep | undefined> {
-    const body = { passages: passages.slice(0, PASSAGES_MAX) };
-    const step = await this.turn.write(body, undefined, WINDOW).catch((error) => {
+  async givePassages(passages: Passage[]): Promise<TurnStep | undefined> {
+    const step = await this.writePassages(passages).catch((error) => {
       if (!this.signal.aborted) throw error;
     });
     if (!step) return undefined;
@@ -184,10 +196,22 @@ export class AnswerWriter {
   }
 
   /** The same after the budget has fallen, because fewer of them may fit now. */
-  async givePassagesAgain(passages: object[]): Promise<TurnStep | undefined> {
-    const step = await this.changeWindow({ passages: passages.slice(0, PASSAGES_MAX) });
+  async givePassagesAgain(passages: Passage[]): Promise<TurnStep | undefined> {
+    const step = await this.draft.between(() => this.writePassages(passages));
     if (step) warnIfLeftOut(step, passages);
     return step;
+  }
+
+  private writePassages(passages: Passage[]): Promise<TurnStep> {
+    return sendPassages(passages, (body) => this.turn.write(body, undefined, WINDOW));
+  }
+
+  /** Return the window that a write has asked for. It is undefined if the answer has ended. */
+  async windowAfter(step: TurnStep | undefined): Promise<Window<"ai-sdk"> | undefined> {
+    const write = (body: object) => this.draft.between(() => this.turn.write(body));
+    const window = await this.begun.checks.window(step, write, (body) => this.changeWindow(body));
+    this.window = window ?? this.window;
+    return window;
   }
 
   /** Make a write that changes the window between two saves. Returns undefined if it fails. */
@@ -247,19 +271,27 @@ export class AnswerWriter {
     const betweenSteps = () => this.leaveBetweenSteps();
     const outcome = await forward(chunks, this.turn, this.runs.unguarded, { send, betweenSteps });
     let ending = this.endingOf(outcome);
-    if (this.turn.failure) console.error("contextstore: an answer has failed.", this.turn.failure);
+    if (this.turn.failure && !this.verdict)
+      console.error("contextstore: an answer has failed.", this.turn.failure);
     this.finishReason = outcome.finishReason;
     await this.reader.close();
     if (this.reader.isInvalid) ending = "failed";
     if (ending === "completed" && this.isCutAtLimit()) ending = "step_limit";
     let failure = ending === "failed" ? this.failureOf(outcome) : undefined;
+    if (this.verdict) {
+      [ending, failure] = ["failed", failureOf(this.verdict)];
+      // The text leaves the page at once, even if the store is away.
+      withdrawnChunks(failure.error!)
+        .slice(0, -1)
+        .forEach((each) => show(each));
+    }
     try {
       ending = await this.finish(ending, failure);
     } catch (error) {
       console.error("contextstore: an answer was not stored.", error);
       [ending, failure] = ["failed", failureOf(error, "The answer was not stored.")];
     }
-    const withdrawal = failure?.withdraw ? failure.error : this.turn.withdrawal;
+    const withdrawal = this.verdict ? failureOf(this.verdict).error : this.turn.withdrawal;
     if (withdrawal) {
       this.answer = { text: "", ending: "failed" };
       return withdrawnChunks(withdrawal).forEach((each) => show(each));
@@ -323,11 +355,36 @@ export class AnswerWriter {
 
   /** Store the final answer, and so end the turn. Returns its ending. */
   async finish(ending: Ending, failure?: Failure): Promise<Ending> {
+    try {
+      return await this.end(ending, this.withdrawal ?? failure);
+    } finally {
+      await this.withdraw();
+    }
+  }
+
+  /** Store the app's verdict, if the node lacks it. It counts whatever has become of the turn. */
+  async withdraw(show?: Send): Promise<void> {
+    const { turn, withdrawal } = this;
+    if (!withdrawal || this.isVerdictSent) return;
+    this.isVerdictSent = true;
+    if (show) withdrawnChunks(withdrawal.error!).forEach((each) => show(each));
+    await turn.write({ ending: "failed", ...withdrawal }).catch((error) => {
+      if (!(error instanceof Conflict))
+        console.error("contextstore: a withdrawal was not stored.", error);
+    });
+  }
+
+  private get withdrawal(): (Failure & { withdraw_seq?: number }) | undefined {
+    if (!this.verdict) return undefined;
+    const failure = { ...failureOf(this.verdict), withdraw_seq: this.turn.lastSeq || undefined };
+    // Outside the search, a rejection may mean any question of the window's end.
+    const isWide = failure.withdraw === "question" && !this.isSearching;
+    return isWide ? { ...failure, withdraw: "unanswered" } : failure;
+  }
+
+  private async end(ending: Ending, failure?: Failure): Promise<Ending> {
     const { turn, newest } = this;
     turn.errorType = failure?.[ERROR_TYPE];
-    // A guard in the app's callback may mean any question of the window's end.
-    if (failure?.withdraw === "question" && !this.isSearching)
-      failure = { ...failure, withdraw: "unanswered" };
     this.stopListening();
     await this.draft.close();
     try {
@@ -348,10 +405,7 @@ export class AnswerWriter {
     }
     if (turn.state === "paused") return "completed";
     if (turn.state !== "running" && turn.state !== "stopped") return turn.state as Ending;
-    // A stop that has come before the guard's verdict must not leave the question in the window.
-    await (failure?.withdraw && !this.answer
-      ? turn.write({ ending, ...failure }).catch(() => {})
-      : this.storeStopped(newest));
+    if (!failure?.withdraw || this.answer) await this.storeStopped(newest);
     this.answer = { text: this.answer?.text ?? "", ending: "stopped" };
     return "stopped";
   }
@@ -370,6 +424,7 @@ export class AnswerWriter {
     const isLost = this.isUnreceived && pause === true && calls.some(isWaiting);
     const marked = isLost && { metadata: { ...(rest.metadata as object), [UNRECEIVED]: true } };
     await this.store([{ ...rest, ...marked, open: calls.length > 0 }], fields);
+    this.isVerdictSent = Boolean(failure?.withdraw);
   }
 
   /** Leave the turn to another worker, which keeps the calls that have their results. */
@@ -498,11 +553,9 @@ export class AnswerWriter {
     if (!saved) return {};
 
     // The chat's own window would have the questions that wait.
-    const window: Window<"ai-sdk"> | undefined =
-      saved.window ?? (await this.changeWindow({}))?.window;
+    const window = await this.windowAfter(saved);
     this.signal.throwIfAborted();
     if (!window) throw new Error("The store has no window for the answer's next step.");
-    this.window = window;
     this.askedAt = this.listed.length;
     const messages = withoutNewSteering(window.messages);
     const earlier = await toModelMessages(chat, window, this.tools, messages);

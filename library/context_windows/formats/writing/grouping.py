@@ -223,16 +223,17 @@ def _without_orphaned_ids(message: Message, target: Target, omitted: Omissions) 
     if not is_overtaken(target.rewrites, message["seq"], None):
         return message
     thoughts = [part for part in message["parts"] if part_kind(part) == REASONING]
-    if any(_without_item_id(part) != part for part in thoughts):  # A shortened one has lost its id.
+    if any(without_item_id(part) != part for part in thoughts):  # A shortened one has lost its id.
         return message
-    parts = [*map(_without_item_id, message["parts"])]
+    parts = [*map(without_item_id, message["parts"])]
     if parts == message["parts"]:
         return message
     omitted.add_message(message, "field_dropped", "id left out: its reasoning may be missing")
     return {**message, "parts": parts}
 
 
-def _without_item_id(part: Part) -> Part:
+def without_item_id(part: Part) -> Part:
+    """OpenAI refuses an item with its id unless the reasoning of the same response comes too."""
     changed = dict(part)
     for field in OPTIONS:
         for provider, id_name in _ITEM_ID_FIELDS.items():

@@ -9,6 +9,7 @@ from context_node.service.appends.appends import without_records
 from context_node.state.api.errors import MessageNotFound, NotYours
 from context_node.state.api.marks import STEP_OF
 from context_node.state.api.requests import Append, MessageName
+from context_node.state.shard.screening import FLAGS
 from context_node.state.shard.turns import WAITING_MAX
 from context_windows.messages.audience import is_for_page
 
@@ -29,7 +30,8 @@ async def as_user(call: Call, context_id: str, append: Append) -> Append:
     # Otherwise a user could erase any message, by erasing one of their own that claims to copy it.
     messages = [without_records(each) for each in messages]
     # The check has found the context. If it is gone by now, it must stay so.
-    return msgspec.structs.replace(append, messages=messages, create=False, member=user)
+    append = msgspec.structs.replace(append, messages=messages, create=False, member=user)
+    return msgspec.structs.replace(append, checks=FLAGS["guard"])
 
 
 async def require_own(call: Call, context_id: str, name: MessageName) -> None:

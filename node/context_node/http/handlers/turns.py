@@ -25,7 +25,12 @@ from context_node.http.routing import CONTEXT, PATH, WRITE, WRITE_ERRORS, Routes
 from context_node.http.schema import parsing
 from context_node.http.schema.bodies import PageBody, StopBody, TurnBody, WithdrawBody, WriteBody
 from context_node.http.schema.queries import BeginQuery, WriteQuery
-from context_node.http.schema.responses import StopResponse, TurnResponse, WithdrawResponse
+from context_node.http.schema.responses import (
+    StopResponse,
+    TurnResponse,
+    UncheckedMessage,
+    WithdrawResponse,
+)
 from context_node.http.users import no_such_chat
 from context_node.service.answers.beginning import browser
 from context_node.service.answers.content.messages import has_content
@@ -42,8 +47,19 @@ from context_node.state.api.errors import (
     Unprocessable,
 )
 from context_node.state.api.requests import Append
-from context_node.state.api.turns import Begin, PageRequest, TurnResult, Withdrawing, Write
+from context_node.state.api.turns import (
+    Begin,
+    Checked,
+    PageRequest,
+    Rejection,
+    SourceLimits,
+    TurnResult,
+    Unchecked,
+    Withdrawing,
+    Write,
+)
 from context_node.state.shard.members import member_fields
+from context_node.state.shard.screening import SCREENING_LEVEL, Check
 from context_windows.messages.file_stubs import file_keys
 from context_windows.messages.parts import RESULT, part_kind
 from context_windows.preparation.new_messages import NewMessage
@@ -82,6 +98,8 @@ async def _begin_turn(
 ) -> TurnResponse | web.Response:
     body, is_repaired = parsing.decode_repaired(upload.json, _BEGIN, call.limits.json_depth_max)
     _check_one_kind(body)
+    if body.guard:  # A leader of 0.6 would ignore the field, and hand the window out.
+        await call.service.feature_level.require(SCREENING_LEVEL, "Guards")
     page = None
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
@@ -140,6 +158,9 @@ async def _write_turn(
     call: Call, context_id: str, token: str, query: WriteQuery, key: str | None, upload: Upload
 ) -> TurnResponse | web.Response:
     body, is_repaired = parsing.decode_repaired(upload.json, _WRITE, call.limits.json_depth_max)
+    if body.passages and (whole := upload.with_contents(upload.json)) != upload.json:
+        # Base64 in a passage is no file of a message.
+        body = parsing.decode_repaired(whole, _WRITE, call.limits.json_depth_max)[0]
     messages = await upload.read_messages(
         body.messages or (), query.format, "messages", ids_may_repeat=True
     )
@@ -165,13 +186,23 @@ async def _write_turn(
             replace(at, window_version=version) if at.role == "assistant" else at for at in messages
         ]
     request = _write(token, replace(_append(call, context_id, body, messages), key=key), body)
+    request = replace(
+        request,
+        passed=[*map(Checked.of_key, body.passed)],
+        rejection=body.reject
+        and Rejection(Checked.of_key(body.reject.key).seq, body.reject.reason),
+        # The rest of the answer's first message is for the model.
+        source_limits=SourceLimits(
+            call.limits.parts_max * 3 // 4, call.limits.message_bytes_max // 4
+        ),
+    )
     read = None if body.window is None else window_read(call, body.window)
     async with upload.stored_files(call, context_id):
         timeout_s = call.limits.request_timeout_s / 2
         step = await call.service.turns.write_turn(context_id, request, read, timeout_s)
     if body.passages is None or step.turn.passages is None:
         return await _respond(call, context_id, step, token, is_repaired)
-    named = sources(body.passages, step.turn.passages)
+    named = sources(body.passages, step.turn.passages, request.source_limits)
     return await _respond(call, context_id, step, token, is_repaired, sources=named)
 
 
@@ -359,9 +390,17 @@ def _begin(call: Call, context_id: str, query: BeginQuery, body: TurnBody, uploa
         incarnation=call.context_key.incarnation,
         name=body.name,
         wants_query=body.passages,
+        checks=_checks(body),
         needs_approval=body.needs_approval,
         may_need_approval=body.may_need_approval,
     )
+
+
+def _checks(body: TurnBody) -> tuple[Check, ...]:
+    if body.searches and not body.passages:
+        raise InvalidRequest("searches needs passages.", field="searches")
+    given: dict[Check, bool] = {"guard": body.guard, "passages": body.searches}
+    return tuple(check for check, is_given in given.items() if is_given)
 
 
 def _write(token: str, append: Append, body: WriteBody) -> Write:
@@ -373,7 +412,10 @@ def _write(token: str, append: Append, body: WriteBody) -> Write:
         raise InvalidRequest("withdraw needs error, the reason for the user.", field="error")
     if body.withdraw and body.error:
         withdrawal = Withdrawing(
-            body.error, body.withdraw != "answer", body.withdraw == "unanswered"
+            body.error,
+            body.withdraw != "answer",
+            body.withdraw == "unanswered",
+            seq=body.withdraw_seq or 0,
         )
         return Write(token, append, "stopped", running=body.running, withdrawal=withdrawal)
     return Write(
@@ -436,6 +478,7 @@ async def _respond(
             b"[%b]" % b",".join(turn.messages), turn.messages, context_id
         )
         draft = turn.draft and await _with_references(turn.draft, [turn.draft], context_id)
+    unchecked = [await _listed(each, context_id) for each in turn.unchecked or ()]
     response = TurnResponse(
         state=turn.state,
         messages=pre_encoded(messages),
@@ -456,12 +499,19 @@ async def _respond(
         token_budget=0 if turn.is_budget_restored else turn.token_budget or UNSET,
         hidden=[*turn.hidden] or UNSET,
         withdrawn=turn.withdrawal or UNSET,
+        unchecked=UNSET if turn.unchecked is None else unchecked,
         repaired=is_repaired or UNSET,
         **for_page,
     )
     if step.window is None:
         return response
     return await respond_with_window(call, context_id, response, step.window)
+
+
+async def _listed(unchecked: Unchecked, context_id: str) -> UncheckedMessage:
+    named, body = unchecked.named, unchecked.body
+    message = pre_encoded(await _with_references(body, [body], context_id))
+    return UncheckedMessage(named.key, named.check, unchecked.text, message)
 
 
 async def _with_references(json: bytes, messages: Sequence[bytes], context_id: str) -> bytes:

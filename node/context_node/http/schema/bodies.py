@@ -28,7 +28,15 @@ from context_node.state.api.fields import (
     Version,
 )
 from context_node.state.api.searches import ENTRY_CHARS_MAX, Recall
-from context_node.state.api.turns import AppName, Decision, Passage, Progress, Recovery, Refusal
+from context_node.state.api.turns import (
+    AppName,
+    CheckKey,
+    Decision,
+    Passage,
+    Progress,
+    Recovery,
+    Refusal,
+)
 from context_windows.formats.reading.usage import COUNT_MAX
 from context_windows.preparation.fields import JsonObject, MessageId, MetadataObject, Tokens
 
@@ -268,6 +276,12 @@ class TurnBody(CallBody, frozen=True):
     judge all tools, and name each in the write that pauses at it."""
     passages: bool = False
     """Whether you have passages to give. The response then has `query` if the answer needs them."""
+    searches: bool = False
+    """With `passages`: whether a function finds them, which may reject the question. You then get
+    the earlier questions as `unchecked` that were asked so, and never reached it."""
+    guard: bool = False
+    """Whether you check each message of a user before the model reads it. Until you have, you get
+    `unchecked` in place of a window."""
     follow: bool = False
     """Whether to stop waiting as soon as another worker runs this question's turn, in order to
     follow its draft."""
@@ -295,6 +309,14 @@ class ClaimBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=100)] = 10
     wait_s: Annotated[float, Meta(ge=0, le=60)] = 0
     """How long to wait if there is none. The node may respond earlier."""
+
+
+class RejectBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Rejects one message from `unchecked`. Your turn goes on, unless it is the turn's question."""
+
+    key: CheckKey
+    reason: Annotated[str, Meta(min_length=1, max_length=2_000)]
+    """What pages show in place of its answer."""
 
 
 class WriteBody(CallBody, frozen=True):
@@ -348,6 +370,12 @@ class WriteBody(CallBody, frozen=True):
     """With the ending `failed` and `error`: does what `POST /withdraw` does. The turn is then
     `stopped`, so that no retry goes on with it. `question` rejects all of the turn's questions, and
     `unanswered` also their sender's earlier ones since the last answer."""
+    withdraw_seq: Seq | None = None
+    """With `withdraw`: a message of your answer. With it, the answer is withdrawn even if another
+    turn has begun since."""
+    passed: Annotated[list[CheckKey], Meta(max_length=200)] = []
+    """The `key` of each message from `unchecked` that has passed. Any write can have this."""
+    reject: RejectBody | None = None
 
 
 class WithdrawBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -127,6 +127,17 @@ class TakeoversResponse(msgspec.Struct, frozen=True):
     takeovers: list[Takeover]
 
 
+class UncheckedMessage(msgspec.Struct, frozen=True):
+    """A user's message that you have to pass or reject."""
+
+    key: str
+    """Names it in `passed` or `reject`."""
+    check: Literal["guard", "passages"]
+    """Which of your functions is to get it."""
+    text: str
+    message: Message
+
+
 class TurnResponse(msgspec.Struct, frozen=True):
     """A turn, after you have begun it or written to it."""
 
@@ -179,8 +190,11 @@ class TurnResponse(msgspec.Struct, frozen=True):
     hidden: list[Seq] | UnsetType = UNSET
     """The earlier messages that are hidden now, because the model has answered without them."""
     withdrawn: str | UnsetType = UNSET
-    """The reason, if the answer was withdrawn while you wrote it. Send its text to nobody. The
-    error `turn_ended` has the same in its `details`."""
+    """The reason, if the answer was withdrawn. Send its text to nobody. The error `turn_ended` has
+    the same in its `details`."""
+    unchecked: list[UncheckedMessage] | UnsetType = UNSET
+    """What you must check before you get the window that you have asked for. A writer with `guard`
+    always gets this list then, and must take no window from another route."""
     repaired: Literal[True] | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
     """The input of the model's next call, if you have asked for it and have the token."""

@@ -284,6 +284,8 @@ def _meta_problem(meta: ContextMeta) -> str:
         return "its hidden messages are out of range"
     if meta.history.origins is not None and not meta.history.origins.is_valid(meta.last_seq):
         return "its copies do not match its messages"
+    if not meta.history.screening.is_valid(meta.last_seq):
+        return "its unchecked messages are out of range"
     if meta.turn is not None and not meta.turn.is_valid(meta.last_seq):
         return "its turn does not match its messages"
     _check_object(meta.metadata)

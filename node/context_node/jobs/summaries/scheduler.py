@@ -389,6 +389,8 @@ class Scheduler:
         elif is_above_trigger(window, plan):
             choose = partial(choose_range, window, plan, compactor.max_tokens, meta.last_seq)
             choice = await in_thread_if(len(items) > ITEMS_AT_ONCE, choose)
+        if choice is not None and meta.has_withheld(choice.first, choice.last):
+            choice = None  # The next turn's guard has to pass them first.
         if choice is None:
             # Drop the context only if it is unchanged since the last check. An append during the
             # awaits above would not have queued it again.

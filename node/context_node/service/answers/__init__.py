@@ -35,6 +35,7 @@ Terms:
 - A *refusal* is a provider's error in place of a response. A *trial* is a window without the
   earlier messages that are suspected of causing it, or with a lower budget.
 - A *withdrawal* takes an answer off all pages and out of the window, and may *reject* its question.
+- A *check* is a function of the app that may reject a user's message: its guard, or its search.
 - *Passages* are texts that the app has found for one question.
 
 docs/design/answers.md has the reasons for this design.

@@ -22,6 +22,7 @@ from context_node.service.answers.shared.live_answers import LiveAnswers
 from context_node.service.answers.withdrawals.withdrawn_answers import WithdrawnAnswers
 from context_node.service.answers.writing.replies import TurnStep
 from context_node.service.answers.writing.writers import Writers
+from context_node.service.appends.appends import require_life
 from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import ContextNotFound, ContextTombstoned
@@ -68,12 +69,16 @@ class Turns(Operations):
         """Store a writer's messages after the turn's own, and end the turn if they finish it.
         Raises `TurnEnded` if the turn takes no more."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        envelope = Envelope(request.token, request.append, read, timeout_s, request.steers)
+        token = request.token
+        envelope = Envelope(token, request.append, read, timeout_s, request.steers, request.passed)
         try:
+            await require_life(ref.replica, context_id, request.append)  # A seq may be reused.
             async with (
                 self.write_locks.hold(context_id),
-                self.withdrawn.by_writer(ref, request.token, request.withdrawal),
+                self.withdrawn.by_writer(ref, token, request.withdrawal),
             ):
+                if request.rejection is not None:
+                    await self.withdrawn.reject(ref, token, request.rejection)
                 return await self.writers.write(ref, envelope, read_write(request))
         except ContextNotFound, ContextTombstoned:
             raise turn_ended("stopped") from None

@@ -75,8 +75,10 @@ from context_node.state.shard.learned_limits import KINDS_LEVEL
 from context_node.state.shard.list_filter import holds_graph_messages
 from context_node.state.shard.members import role_of
 from context_node.state.shard.policies import first_config, strategy_for
+from context_node.state.shard.screening import SCREENING_LEVEL
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import TurnChange
+from context_windows.messages.audience import audience_of
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
 from context_windows.preparation.prepared_messages import PreparedMessage
@@ -488,6 +490,9 @@ class Appends(Operations):
         prepared = await self.preparer.make(
             request.messages, config.tokenizer, has_key, config.model, strategy, tools
         )
+        if request.checks and replica.level() >= SCREENING_LEVEL:
+            pairs = zip(request.messages, prepared, strict=True)
+            prepared = tuple(_with_checks(request.checks, *pair) for pair in pairs)
         return await with_sources(prepared, context_id)
 
     async def _find_config(
@@ -598,6 +603,12 @@ def _with_window_basis(command: AppendMessages, context: Context) -> AppendMessa
     return replace(command, basis=basis)
 
 
+def _with_checks(checks: int, message: NewMessage, prepared: PreparedMessage) -> PreparedMessage:
+    """A message that is only for the model is the app's own, whichever handle has sent it."""
+    is_sent = message.role == "user" and audience_of(message.role, message.metadata) != "model"
+    return replace(prepared, checks=checks) if is_sent else prepared
+
+
 def without_records(message: NewMessage) -> NewMessage:
     """Return a message that names no answer and no origin."""
     return replace(message, step_of=None, copy_of=0)
@@ -650,6 +661,7 @@ def _branch_request(request: Append, start: int, end: int, last_seq: int) -> App
         parent=parent,
         recall=end == len(request.messages) and request.recall,
         payer=request.payer,
+        checks=request.checks,
     )
 
 

@@ -11,6 +11,7 @@ from context_node.service.pages.ui_chunks import Chunk, ChunkWriter
 from context_node.service.pages.ui_messages import UiMessage, ui_message, withdrawal_of
 from context_node.state.api.marks import Marks
 from context_node.state.api.views import Frame, TurnView
+from context_windows.messages.audience import WITHDRAWN
 
 
 class _State(msgspec.Struct):
@@ -44,6 +45,8 @@ class AnswerChunks:
         the first."""
         self._turn: TurnView | None = None
         self._is_live = False
+        self._is_rejected = False
+        """Whether the question was rejected, so that no later turn has read it."""
 
     @property
     def awaits_writer(self) -> bool:
@@ -119,7 +122,9 @@ class AnswerChunks:
             self._forget_aside()
         rows = self.tail.rows
         if row.is_question:
-            self._questions.add(row.id)
+            if not self._is_rejected:
+                self._questions.add(row.id)
+            self._is_rejected |= row.seq == self._first_seq and WITHDRAWN in row.metadata
         elif rows:
             if self.tail.has(row.seq) or row.marks.turn == rows[0].marks.turn:
                 self.tail.put(row)

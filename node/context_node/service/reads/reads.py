@@ -251,7 +251,7 @@ def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
     regenerated answers give a chat several branches.
 
     - `active`: the current conversation.
-    - `visible`: the same, without the messages that are hidden from the model.
+    - `visible`: the same, without the messages that are hidden from the model or lack its guard.
     - `all`: every message.
     - A seq: the newest branch through that message. Raises `MessageNotFound` if it is unknown.
     """
@@ -259,5 +259,5 @@ def shown_branch(meta: ContextMeta, branch: Shown) -> Branch:
         check_seq(meta, branch)
         return meta.tree.branch(meta.tree.newest_leaf(branch, meta.last_seq))
     if branch == "visible":
-        return meta.visible(meta.chosen_seq)
+        return meta.readable()
     return Tree().branch(meta.last_seq) if branch == "all" else meta.chosen_branch

@@ -52,7 +52,7 @@ class Peers(msgspec.Struct, frozen=True, array_like=True):
         None if the whole context is off limits, for example because it is another user's."""
         if not self.has(context_id, meta, tenants):
             return None
-        return meta.visible(meta.chosen_seq) if context_id == self.own_id else meta.shared()
+        return meta.readable() if context_id == self.own_id else meta.shared()
 
     def search(self, text: str, limit: int) -> SearchContexts:
         """Build a request to search a whole group of chats, usually one user's, for `text`.

@@ -68,6 +68,8 @@ class Append(msgspec.Struct, frozen=True, gc=False):
     """Append only to this life of the context."""
     member: str = ""
     """Append only while this user is a member."""
+    checks: int = 0
+    """If a user has sent its questions: a bit for each of the app's checks that they must pass."""
 
 
 class ChooseBranch(msgspec.Struct, frozen=True):

@@ -18,6 +18,7 @@ from context_windows.preparation.fields import JsonObject
 from context_windows.preparation.new_messages import NewMessage
 
 AppName = Annotated[str, msgspec.Meta(min_length=1, max_length=100)]
+CheckKey = Annotated[str, msgspec.Meta(pattern=r"^(guard|passages)-[1-9][0-9]{0,8}-[0-9]{1,9}$")]
 
 
 class Decision(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -66,6 +67,50 @@ class Withdrawing(msgspec.Struct, frozen=True):
     """From a turn's writer: whether its sender's earlier questions that lack an answer go too."""
     is_inherited: bool = False
     """Whether it comes from a fork's ancestor. That reaches the fork's own forks itself."""
+    spares_later: bool = False
+    """Whether the answer to a later question stays, if the rejected one has none of its own."""
+    seq: int = 0
+    """From a turn's writer: one of its messages, in case another turn has begun since."""
+
+
+class Checked(msgspec.Struct, frozen=True):
+    """Names one check of one revision of a message."""
+
+    check: Literal["guard", "passages"]
+    seq: int
+    revision: int
+
+    @property
+    def key(self) -> str:
+        return f"{self.check}-{self.seq}-{self.revision}"
+
+    @classmethod
+    def of_key(cls, key: str) -> Checked:
+        """`key` must match `CheckKey`."""
+        check, seq, revision = key.split("-")
+        return cls("guard" if check == "guard" else "passages", int(seq), int(revision))
+
+
+class Unchecked(msgspec.Struct, frozen=True):
+    """A user's message that a turn's writer has to pass or reject."""
+
+    named: Checked
+    text: str
+    body: bytes
+
+
+class Rejection(msgspec.Struct, frozen=True):
+    """A check has objected to the message `seq`."""
+
+    seq: int
+    reason: str
+
+
+class SourceLimits(msgspec.Struct, frozen=True):
+    """How much of an answer's first message its sources may take."""
+
+    count_max: int = 192
+    bytes_max: int = 256 << 10
 
 
 class PageRequest(msgspec.Struct, frozen=True):
@@ -155,6 +200,8 @@ class Begin(msgspec.Struct, frozen=True):
     """With `owner`: the context that the app has checked before."""
     wants_query: bool = False
     """Whether the writer has passages to give."""
+    checks: tuple[Literal["guard", "passages"], ...] = ()
+    """The functions with which the writer checks the messages of users."""
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -190,6 +237,9 @@ class Write(msgspec.Struct, frozen=True):
     starts_next: bool = False
     steers: bool = True
     """Whether its window may have questions that have come since the turn began."""
+    passed: Sequence[Checked] = ()
+    rejection: Rejection | None = None
+    source_limits: SourceLimits = SourceLimits()
 
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -267,4 +317,6 @@ class TurnResult(msgspec.Struct, frozen=True):
     started: tuple[str, ...] = ()
     """After a write that starts the next calls: those that are handed out, without a result."""
     withdrawal: str | None = None
-    """For a writer whose answer was withdrawn under it: the reason."""
+    """The reason, if the answer was withdrawn."""
+    unchecked: list[Unchecked] | None = None
+    """For a writer with checks who has asked for a window: what it must check first."""

@@ -33,7 +33,9 @@ from context_node.state.apply.passages import drop_stale_passages
 from context_node.state.apply.pins import with_unit
 from context_node.state.apply.quote_cleanups import check_may_quote
 from context_node.state.apply.recalls import compact_with_recall, question_position
+from context_node.state.apply.screening import note_user_message
 from context_node.state.apply.switches import carry_out_switch, check_may_branch, prepare_switch
+from context_node.state.apply.unread_questions import is_followed_only_by, unread_questions
 from context_node.state.shard.branches import count_in
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages, FoundCall, PutConfig, StoredMessage
@@ -467,9 +469,17 @@ def _carry_out_append(
     is_inside = former is not None and not former.is_at_end
     if is_rewritten:
         changed_seq = items[0].seq + 1 if is_inside and former and former.is_in_window else None
+        first_unread = 0 if command.turn is None else command.turn.before_seq
+        unread = unread_questions(meta, plan.revision, first_unread)
+        if changed_seq and is_followed_only_by(context, items[0].seq, unread):
+            changed_seq = None
         changed_seq = returning_seq or changed_seq
         state.note_rewrite(
-            context, outcome, "append", changed_seq=0 if has_new_labels else changed_seq
+            context,
+            outcome,
+            "append",
+            changed_seq=0 if has_new_labels else changed_seq,
+            unread=unread,
         )
     elif len(items) > is_inside:
         has_quotes = recalled is not None and bool(recalled.seqs)
@@ -771,6 +781,8 @@ def _record_message(
     digest, pinned = message.digest, message.pinned
     seq, parent, is_prompt = _place_in_history(meta, message, former)
     fields = with_origin(meta, seq, message, revision_of_rules, is_new=former is None)
+    if message.role == "user":
+        note_user_message(meta, seq, message, revision_of_rules, is_new=former is None)
     if message.id is not None or message.window_version is not None or former is not None:
         fields += _window_version_fields(meta.version, message, former, sent)
     if parent != seq - 1:

@@ -1,5 +1,6 @@
 """Puts an app's passages into the window, and takes them out when their answer ends."""
 
+from context_node.state.apply.unread_questions import unread_questions
 from context_node.state.shard.commands import Rules
 from context_node.state.shard.context import Context
 from context_node.state.shard.shard_state import ShardState
@@ -20,7 +21,9 @@ def add_passages(state: ShardState, context: Context, passages: Passages, rules:
         block = stored_block(seq, passages.body, passages.tokens, (), (meta.version, 2), ())
         items = with_block(items, block)
     window.replace_items(items)
-    state.note_rewrite(context, compact(window, state.plan(context, rules)), "append")
+    outcome = compact(window, state.plan(context, rules))
+    unread = unread_questions(meta, rules.compaction_revision)
+    state.note_rewrite(context, outcome, "append", unread=unread)
 
 
 def drop_stale_passages(window: Window, question_seq: int, turn: Turn | None) -> bool:

@@ -21,6 +21,7 @@ from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.chat_previews import note_switch
 from context_node.state.apply.checks import check_guards, check_no_detour
 from context_node.state.apply.passages import drop_stale_passages
+from context_node.state.apply.unread_questions import unread_questions
 from context_node.state.shard.branches import BRANCHES_MAX, seqs_in
 from context_node.state.shard.commands import (
     AppendMessages,
@@ -39,6 +40,7 @@ from context_node.state.shard.shard_state import (
 from context_node.state.window.recalled_blocks import with_shared_blocks
 from context_node.state.window.stored_items import recent_info
 from context_windows.compaction.compacting import compact
+from context_windows.compaction.explanations import first_change
 from context_windows.compaction.plan import Outcome
 from context_windows.compaction.speaker_changes import review_speakers
 from context_windows.window.blocks import has_message, passages_block, with_block
@@ -50,6 +52,7 @@ from context_windows.window.extents import (
     cut_after,
     held_ranges,
     restore_items,
+    to_extents,
 )
 from context_windows.window.items import Item, MessageItem
 from context_windows.window.ranges import Range, merged, without
@@ -196,6 +199,12 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     if switch.hiding:  # A message also leaves with a hidden one that it depends on.
         held, told_now = held_ranges(context.window_extents()), told_ranges(switch.window.items)
         hidden = (*hidden, *without(held, told_now))
+    unread = unread_questions(meta, rules.compaction_revision) if stays else None
+    if unread is not None and switch.hiding and head.changed_seq != 0:
+        old, new = context.window_extents(), to_extents(switch.window.items)
+        if first_change(new, old, unread) is None:  # Only the window's end has left.
+            switch.window.rewrites = context.window.rewrites
+            head = replace(head, changed_seq=first_change(old, new, unread))
     context.window = switch.window
     note_switch(meta, context.window.items, rules.compaction_revision)
     plan = state.plan(context, rules)  # adopts the policy that `prepare_switch` has used
@@ -210,7 +219,9 @@ def carry_out_switch(state: ShardState, context: Context, switch: Switch, rules:
     first = 1 if stays else before.shared_seq(meta.branch) + 1
     context.mark_replaced(meta.version, first, meta.last_seq)
     reason = "hide" if switch.hiding else "configuration" if stays else "branch"
-    state.note_rewrite(context, outcome, reason, head.base_version, head.changed_seq, hidden)
+    state.note_rewrite(
+        context, outcome, reason, head.base_version, head.changed_seq, hidden, unread=unread
+    )
 
 
 def check_may_branch(meta: ContextMeta, parent: int) -> None:

@@ -10,6 +10,7 @@ from context_node.state.apply.appends import append, append_draft
 from context_node.state.apply.checks import check_active
 from context_node.state.apply.files import check_files
 from context_node.state.apply.passages import add_passages
+from context_node.state.apply.screening import note_turn
 from context_node.state.apply.switches import check_may_branch
 from context_node.state.shard.changes import Found
 from context_node.state.shard.commands import AppendMessages
@@ -44,6 +45,7 @@ def append_to_turn(
     if change.draft is not None:
         event = _joined(event, append_draft(state, context, command, change.draft)[1])
     context.meta.turn = change.new
+    note_turn(context.meta, change)
     if change.passages is not None:
         add_passages(state, context, change.passages, command.rules)
         event = compaction_event(context)

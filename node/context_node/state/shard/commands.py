@@ -889,18 +889,20 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def _encode_messages(messages: Sequence[PreparedMessage]) -> bytes:
-    return _encode([*map(_without_unused_sources, messages)])
+    return _encode([*map(_without_unused_fields, messages)])
 
 
 def _encode_turn(turn: TurnChange) -> bytes:
     if turn.draft is None:
         return _encode(turn)
-    return _encode(msgspec.structs.replace(turn, draft=_without_unused_sources(turn.draft)))
+    return _encode(msgspec.structs.replace(turn, draft=_without_unused_fields(turn.draft)))
 
 
-def _without_unused_sources(message: PreparedMessage) -> Any:
+def _without_unused_fields(message: PreparedMessage) -> Any:
     """Do what `record_encoder` would, but without its walk over all parts of each append."""
-    return msgspec.structs.astuple(message)[:-1] if message.sources is None else message
+    if message.checks:
+        return message
+    return msgspec.structs.astuple(message)[: -2 if message.sources is None else -1]
 
 
 _GROWN_FIELDS: Final[Mapping[type, Mapping[str, Callable[[Any], bytes]]]] = {

@@ -40,6 +40,7 @@ from context_node.state.shard.open_messages import (
 from context_node.state.shard.origins import Origins
 from context_node.state.shard.preamble_changes import PreambleInfo
 from context_node.state.shard.prompts import KeptPrompt
+from context_node.state.shard.screening import Screening
 from context_node.state.shard.sharing import NOT_SHARING, Sharing
 from context_node.state.shard.turns import Turn
 from context_node.state.window.limits import Limits
@@ -233,6 +234,7 @@ class HistoryMeta(msgspec.Struct, array_like=True):
     title: TitleSources = TitleSources()
     origins: Origins | None = None
     """Which messages are copies of which. None until the first append after the upgrade to 0.7."""
+    screening: Screening = Screening()
 
 
 EARLIER_EXTRAS_MAX = 3
@@ -492,10 +494,20 @@ class ContextMeta(msgspec.Struct, array_like=True):
         branch = self.branch if head is None else self.tree.branch(head)
         return Branch(without(branch.ranges, spans(self.hidden(prompt_seq))))
 
+    def readable(self) -> Branch:
+        """Return the seqs of the messages that a model may read outside its window, as through a
+        history tool: those of the user's branch that are not hidden, and do not lack a guard."""
+        visible = self.visible(self.chosen_seq)
+        return Branch(without(visible.ranges, self.history.screening.withheld))
+
     def shared(self) -> Branch:
         """Return the seqs of the messages that recall may show in the same user's other chats."""
-        visible = self.visible(self.chosen_seq)
-        return Branch(visible.between(self.sharing.withheld_seq + 1, self.last_seq))
+        return Branch(self.readable().between(self.sharing.withheld_seq + 1, self.last_seq))
+
+    def has_withheld(self, first: int, last: int) -> bool:
+        """Whether the chat's guard has yet to pass a visible message in this range."""
+        visible = self.visible().between(first, last)
+        return without(visible, self.history.screening.withheld) != visible
 
     def is_visible(self, seq: int) -> bool:
         """Return whether a message is on the active branch and not hidden from the model."""

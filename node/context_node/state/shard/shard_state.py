@@ -8,7 +8,7 @@ Code here must follow two rules:
   state (promise W5 in docs/promises.md).
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -67,12 +67,19 @@ from context_node.state.window.limits import Limits, limits_of
 from context_node.state.window.recalled_blocks import source_ids, without_stale_blocks
 from context_node.state.window.stored_items import shared_blocks
 from context_windows.compaction.compacting import compact
-from context_windows.compaction.explanations import UNCHANGED, Why, diff_extents, first_change
+from context_windows.compaction.explanations import (
+    UNCHANGED,
+    Why,
+    diff_extents,
+    first_change,
+    without_unread,
+)
 from context_windows.compaction.plan import NOTHING, Outcome, Plan, resolve_ratios
 from context_windows.compaction.revisions import OLDEST_REVISION
 from context_windows.messages.rewrites import Rewrite, with_rewrite
 from context_windows.models.budgets import OLLAMA_ADVICE
 from context_windows.window.blocks import has_blocks
+from context_windows.window.extents import held_ranges
 from context_windows.window.items import timestamp
 from context_windows.window.preambles import NO_PREAMBLE, Preamble, Sizes, check_room
 from context_windows.window.ranges import Range, merged
@@ -508,6 +515,7 @@ class ShardState:
         *,
         is_trimmed: bool = False,
         margin: int | None = None,
+        unread: Collection[int] | None = None,
     ) -> None:
         """Add a window that was just compacted or edited to the context's history of windows.
 
@@ -521,6 +529,8 @@ class ShardState:
             is_trimmed: Whether the operation dropped messages for lack of room.
             margin: How many tokens the budget can grow before dropped messages are
                 brought back.
+            unread: The questions that the running turn's model does not get. What happens around
+                them leaves its reasoning valid.
         """
         meta, window = context.meta, context.window
         if has_blocks(window.items):
@@ -532,9 +542,9 @@ class ShardState:
         before, window.extents = window.extents or [], None
         context.mark_stable()
         window.rewritten_version = meta.version
-        changes = changed_seq, first_change(before, context.window_extents())
+        changes = changed_seq, first_change(before, context.window_extents(), unread or ())
         if seqs := [seq for seq in changes if seq is not None]:
-            rewrite = Rewrite(min(seqs), meta.stable_seq, meta.version)
+            rewrite = Rewrite(min(seqs), _finished_seq(context, unread), meta.version)
             window.rewrites = with_rewrite(window.rewrites, rewrite)
         if (preamble := meta.window.preamble).version is None:
             meta.window.preamble = msgspec.structs.replace(preamble, version=meta.version)
@@ -695,3 +705,13 @@ def not_found(context_id: str) -> ContextNotFound:
         "There is no context with this id; create it with PUT, or append with ?create=true.",
         id=context_id,
     )
+
+
+def _finished_seq(context: Context, unread: Collection[int] | None) -> int:
+    """Return the newest message that a model has finished. A turn's draft is not, even if questions
+    have arrived behind it."""
+    meta = context.meta
+    if unread is None or meta.turn is None or meta.open_message(seq := meta.turn.draft_seq) is None:
+        return meta.stable_seq
+    held = held_ranges(without_unread(context.window_extents(), unread))
+    return seq - 1 if all(last <= seq for _, last in held) else meta.stable_seq

@@ -16,6 +16,7 @@ from context_node.state.api.errors import TurnEnded
 from context_node.state.api.views import TurnState, TurnView
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.prompts import PromptChange
+from context_node.state.shard.screening import Check, Pending
 from context_windows.preparation.prepared_messages import PreparedMessage
 
 Action = Literal["write", "pause", "resume", "complete", "cut", "limit", "fail", "stop", "abandon"]
@@ -163,6 +164,12 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """How often its model was asked again after a refusal."""
     trial: Trial | None = None
     """After the ending `failed`, this is the trial with which the next turn begins."""
+    checks: tuple[Check, ...] = ()
+    """Those that its writer has. This and the next fields are set from feature level 7 on."""
+    joins_seq: int = 0
+    """The questions that wait up to here came before the turn began, and only lack their guard."""
+    passages_version: int = 0
+    """The version of the first window that had its passages, or 0 if it has none."""
 
     def after(self, action: Action) -> Turn:
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -279,6 +286,8 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The encoded `Sent` of the message `replaces_seq`, if its model has got a window."""
     prompt: PromptChange | None = None
     passages: Passages | None = None
+    passed: Pending | None = None
+    """What no longer lacks a check."""
 
     @property
     def returning_seq(self) -> int | None:

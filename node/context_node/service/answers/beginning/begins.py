@@ -11,7 +11,7 @@ from context_node.service.answers.beginning import owners
 from context_node.service.answers.beginning.questions import Questions
 from context_node.service.answers.beginning.takeovers import Takeovers
 from context_node.service.answers.content import senders
-from context_node.service.answers.entries import passages
+from context_node.service.answers.entries import passages, screening
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals.refusals import Refusals
 from context_node.service.answers.shared import members_calls
@@ -25,10 +25,12 @@ from context_node.service.answers.writing.replies import Replies, TurnStep
 from context_node.service.appends.appends import require_life
 from context_node.service.lookups import find_context, find_seq
 from context_node.service.tool_rules import Guard
+from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import ReadWindow
 from context_node.state.api.turns import Begin, TurnResult
 from context_node.state.apply.checks import check_version
 from context_node.state.shard.approvals import Approvals
+from context_node.state.shard.screening import SCREENING_LEVEL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +77,12 @@ class Begins:
             user = owners.require_sender(ref, request, owner)
             append = replace(append, create=False)
         asked = [senders.signed(each, user, request.name) for each in append.messages]
-        append = replace(append, messages=asked, if_version=None)
+        if ref.replica.level() < SCREENING_LEVEL and "guard" not in request.checks:
+            request = replace(request, checks=())
+        elif ref.replica.level() < SCREENING_LEVEL:  # The node of the request has heard first.
+            raise Unavailable("The cluster's upgrade is being finalized.", retry_after_s=1)
+        checks = screening.flags_of(request.checks)
+        append = replace(append, messages=asked, if_version=None, checks=checks)
 
         result = await self._begin(ref, replace(request, append=append), user)
         # The question may have created it.
@@ -102,8 +109,14 @@ class Begins:
             if ref.is_run_by(request.token) and guarded != ref.turn.guarded:
                 await self.log.change(ref, replace(ref.turn, guarded=guarded, judged=judged))
 
+        async def follow_writer() -> None:
+            if ref.is_run_by(request.token) and request.checks != ref.turn.checks:
+                await self.log.change(ref, replace(ref.turn, checks=request.checks))
+
         if is_new:  # Its policy is known only now.
             await self.log.write_locks.repeat(ref.id, follow_policy)
+        # After an approval or a takeover, the record is still that of the earlier writer.
+        await self.log.write_locks.repeat(ref.id, follow_writer)
         await KeptCalls(self.log, ref).add_to_branch(earlier)
         await self.needs.pause_if_due(ref, request.token)
         if not ref.is_run_by(request.token):
@@ -114,7 +127,7 @@ class Begins:
         """Add the text for which to find passages, unless the answer goes on with its earlier ones.
         An answer without content has lost their sources."""
         has_content = bool(result.messages or ref.turn.calls or ref.draft_with_content())
-        if has_content and passages.own_block(ref) is not None:
+        if has_content and (ref.turn.passages_version or passages.own_block(ref) is not None):
             return result
         return replace(result, query=await passages.query(StoredAnswers(self.log.histories, ref)))
 

@@ -25,6 +25,7 @@ def new_turn(
         caller=caller_of(ref, writer),
         guarded=writer.guard.guarded,
         judged=writer.guard.judged,
+        checks=writer.checks,
         trial=_inherited_trial(ref, first, parent_seq),
     )
 

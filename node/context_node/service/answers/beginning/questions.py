@@ -105,7 +105,8 @@ class Questions:
         if ask.writer.user is not None:
             senders.require_sender(ask.writer.user, await history.message(seq))
         if ref.meta.open_message(seq) is not None:  # A voice note is stored before its transcript.
-            transcript = Append([sent], if_version=ref.if_version, payer=ask.append.payer)
+            payer, checks = ask.append.payer, ask.append.checks
+            transcript = Append([sent], if_version=ref.if_version, payer=payer, checks=checks)
             with ref.next_write():
                 await self.appends.append(ref.id, transcript)
         await history.check_repeat(seq, sent)
@@ -150,7 +151,11 @@ class Questions:
     def _key(self, ref: ContextRef, writer: Writer, seq: int, sender: Sender) -> bytes:
         if writer.has_passages:  # Only its own request can search for it, and check it.
             return senders.own_key(seq)
-        return senders.batch_key(ref.context, sender)
+        if "guard" not in writer.checks:
+            return senders.batch_key(ref.context, sender)
+        # It joins the turn of an earlier question only once it has passed, so that the rejection of
+        # either leaves the other to its own worker.
+        return senders.apart(senders.batch_key(ref.context, sender, has_guard=True), seq)
 
     async def _still_waiting(self, ref: ContextRef, parent_seq: int) -> list[Question]:
         """Return the waiting questions that have no answer on the branch up to `parent_seq`."""
@@ -192,7 +197,7 @@ class Questions:
             return await self._end_wait(ref, writer, seq)
         answer = await history.answer(question, _named_seq(ref, intent.question, seq))
         if answer.first.seq > seq and ref.is_hidden(seq):  # The later turn has not read it.
-            return TurnResult("stopped", seq, answer="")
+            return TurnResult("stopped", seq, answer="", withdrawal=question.withdrawal)
         variant_seq = None
         if writer.regenerate is not None and answer.messages:
             variant_seq = await history.regenerated(answer, writer.regenerate)
@@ -212,7 +217,8 @@ class Questions:
                 self.answers.of(ref.replica, ref.id).note_retry(writer.token)
                 return replace(_result(answer, seq, "running"), is_silent=True)
             case "report":
-                return _result(answer, seq, standing.reported_state)
+                result = _result(answer, seq, standing.reported_state)
+                return replace(result, withdrawal=result.withdrawal or question.withdrawal)
             case "repeat":
                 return _result(answer, seq, ref.turn.state, is_own=ref.state == "running")
             case "regenerate":
@@ -284,6 +290,8 @@ class Questions:
                 raise Stale("A question that waited is gone.")
             turn = new_turn(ref, batch[0], batch[-1], writer)
             turn = turn.followed_by(old.waiting[len(batch) :], old)
+            if "guard" in writer.checks and not writer.has_passages:
+                turn = replace(turn, joins_seq=old.waiting[-1].seq)
             await self.log.start(ref, turn, answer=writer.first_form)
         return begun(ref, seq)
 
@@ -456,4 +464,8 @@ def _result(
     draft_seq = answer.newest.seq if answer.is_unfinished else 0
     has_ended = state not in ("running", "paused")
     text = answer_text(answer.messages) if has_ended else None
-    return TurnResult(state, question_seq, is_own, draft_seq, answer.steps, text)
+    result = TurnResult(state, question_seq, is_own, draft_seq, answer.steps, text)
+    reason = next(filter(None, (message.withdrawal for message in answer.messages)), None)
+    if reason is None or not has_ended:
+        return result
+    return replace(result, state="stopped" if state == "stopped" else "failed", withdrawal=reason)

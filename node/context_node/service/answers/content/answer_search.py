@@ -157,6 +157,9 @@ class Search:
         if name is None and message.is_hidden and not self.question.is_hidden:
             self.hidden[message.name] = Question(message.seq, message.name)
             return  # No model reads it, so it is neither a question nor an answer.
+        is_other = name is not None and self.question.name not in (name, id) and not answer.messages
+        if is_other and self.question.withdrawal is not None and message.withdrawal is None:
+            return  # A question that was rejected alone is no part of the turn around it.
         if name is None and message.is_kept:
             return  # It only repeats a call of a withdrawn answer.
         if message.is_question and asked is None and name is None and self._is_foreign(message):

@@ -17,6 +17,8 @@ from context_windows.messages.audience import is_for_page
 from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
 
+KEY_BYTES = 8
+
 
 def sender_of_new(message: NewMessage) -> Sender:
     return sender_of({"metadata": message.metadata, "source": message.source})
@@ -31,12 +33,38 @@ def signed(message: NewMessage, user: str | None, name: str = "") -> NewMessage:
     )
 
 
-def batch_key(context: Context, sender: Sender) -> bytes:
+def batch_key(context: Context, sender: Sender, has_guard: bool = False) -> bytes:
     """Return the `Question.key` of a request whose settings are in force. Instructions do not
     count, because they may have the time in them."""
     config = context.meta.config
     named = encode_json([sender, config.alias, config.model, config.policy.ref])
-    return blake2b(named + context.preamble.tools, digest_size=8).digest()
+    named += b"guard" if has_guard else b""  # A writer without one would not check the other.
+    return blake2b(named + context.preamble.tools, digest_size=KEY_BYTES).digest()
+
+
+def apart(key: bytes, seq: int) -> bytes:
+    """Return a key with which a question begins no turn together with those that follow the message
+    `seq`. It may still join a turn that is running."""
+    return key + b"/%d" % seq if len(key) == KEY_BYTES else key
+
+
+def joinable(question: Question) -> Question:
+    """Undo `apart`."""
+    is_apart = question.key[KEY_BYTES:].startswith(b"/")
+    return Question(question.seq, question.id, question.key[:KEY_BYTES]) if is_apart else question
+
+
+def without_batch(waiting: Sequence[Question], batch: Sequence[Question]) -> tuple[Question, ...]:
+    """Return the questions that go on waiting when some are dropped. Those may be another person's,
+    so no turn may answer questions on both sides of them."""
+    dropped = joinable(batch[-1])
+    return tuple(
+        Question(question.seq, question.id, apart(question.key, dropped.seq))
+        if question.seq < dropped.seq and question.key != dropped.key
+        else question
+        for question in waiting
+        if question not in batch
+    )
 
 
 def own_key(seq: int) -> bytes:

@@ -9,7 +9,7 @@ You can return an item within 30 days.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Sequence, ValuesView
 from typing import Any
 
 import msgspec
@@ -17,16 +17,22 @@ from msgspec.structs import replace
 
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
+from context_node.service.history import HistoryReader
 from context_node.service.preparation import MessagePreparer
-from context_node.state.api.turns import Passage
+from context_node.service.windows.past_windows import PastWindows
+from context_node.state.api.errors import ArchiveUnavailable, VersionGone
+from context_node.state.api.turns import Passage, SourceLimits
 from context_node.state.messages.texts import said_text
 from context_node.state.shard.branches import seqs_in
 from context_node.state.shard.context import messages_budget
 from context_node.state.shard.turns import Passages
 from context_node.state.window.recalled_blocks import without_template_tokens
 from context_node.state.window.stored_items import passages_extent
+from context_windows.compaction.plan import WINDOW_BYTES_MAX
 from context_windows.formats.writing.cache_breakpoints import PASSAGES
+from context_windows.messages.parts import encode_json
 from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.blocks import passages_block
 from context_windows.window.extents import Recalled
 from context_windows.window.synthetic_items import own_body
 
@@ -37,7 +43,14 @@ ROOM_SHARE = 0.75
 """The most that passages take of the tokens which the prompt, pinned messages and the question
 leave. The rest is for the newest messages."""
 
+BLOCK_BYTES_MAX = WINDOW_BYTES_MAX // 4
+
 ID_CHARS_MAX, TITLE_CHARS_MAX, URL_CHARS_MAX = 200, 1_000, 4_000
+
+METADATA_DEPTH_MAX = 32
+"""A request may have 64 levels, and has more of them around a source than around a passage."""
+
+_LISTS = list, ValuesView
 
 _LINK = re.compile(r"https?://|[^:/?#]*(?:[/?#]|\Z)", re.I)
 """Begins a web address or a relative one, which has no colon in its first segment (RFC 3986)."""
@@ -48,21 +61,27 @@ _MARKUP = re.compile(
 """Begins one of our own tags or a chat template's token. Other markup may be what was asked for."""
 
 
-async def fitted(ref: ContextRef, preparer: MessagePreparer, given: Sequence[Passage]) -> Passages:
-    """Return the block with the passages that fit the newest turn's window, in their order."""
-    meta, window, seq = ref.meta, ref.context.window, ref.turn.last.seq
-    old = own_block(ref)
-    asked = sum(item.tokens for item in window.items if item.is_message(seq))
-    taken = window.prefix_tokens - (old.tokens if old else 0) + asked
-    room = (messages_budget(meta) - taken) * ROOM_SHARE
-    texts = [OPENING + CLOSING, *map(_text, _normalized(given))]
+async def fitted(
+    ref: ContextRef, preparer: MessagePreparer, given: Sequence[Passage], limits: SourceLimits
+) -> Passages:
+    """Return the block with the passages that fit, in their order: their texts into the newest
+    turn's window, and their sources into its answer."""
+    meta, seq, room = ref.meta, ref.turn.last.seq, _room(ref)
+    normalized = _normalized(given, limits)
+    texts = [OPENING + CLOSING, *map(_text, normalized)]
     message = NewMessage("user", [{"type": "text", "text": text} for text in texts])
     (counted,) = await preparer.make([message], meta.config.tokenizer, False, meta.config.model)
     sizes = [part.tokens for part in counted.parts[1:]]
     tokens, indexes = counted.tokens - sum(sizes), []
-    for index, size in enumerate(sizes):
-        if tokens + size <= room:
+    source_count = source_bytes = text_bytes = 0
+    for index, (passage, size) in enumerate(zip(normalized, sizes, strict=True)):
+        source = encode_json(_source(passage)) if _is_source(passage) else b""
+        count, length = source_count + bool(source), source_bytes + len(source)
+        block_bytes = text_bytes + len(encode_json(texts[index + 1]))
+        is_within = count <= limits.count_max and length <= limits.bytes_max
+        if is_within and tokens + size <= room and block_bytes <= BLOCK_BYTES_MAX:
             tokens += size
+            source_count, source_bytes, text_bytes = count, length, block_bytes
             indexes.append(index)
     text = "".join([OPENING, *[texts[index + 1] for index in indexes], CLOSING])
     metadata = {"passages": {"question_seq": seq, "count": len(indexes), "indexes": indexes}}
@@ -74,6 +93,26 @@ def own_block(ref: ContextRef) -> Recalled | None:
     """Return the newest turn's passages, if the window has them."""
     block = passages_extent(ref.context.window_extents()) if ref.meta.had_passages else None
     return block if block is not None and block.seq >= ref.turn.first.seq else None
+
+
+def are_missing(ref: ContextRef) -> bool:
+    """Whether the running turn has got passages that the window lacks."""
+    turn = ref.turn
+    return turn.state == "running" and turn.passages_version > 0 and own_block(ref) is None
+
+
+async def earlier_block(ref: ContextRef, histories: HistoryReader) -> Passages | None:
+    """Return the running turn's passages from the window that had them. None if they were erased,
+    or no longer fit."""
+    try:
+        past = PastWindows(histories, ref.replica, ref.context)
+        window = (await past.at_version(ref.turn.passages_version)).window
+    except VersionGone, ArchiveUnavailable:
+        return None
+    block = passages_block(window.items)
+    if block is None or block.seq != ref.turn.last.seq or block.tokens > _room(ref):
+        return None
+    return Passages(block.seq, block.body, block.tokens)
 
 
 def in_window(ref: ContextRef) -> list[int]:
@@ -92,10 +131,24 @@ async def query(history: StoredAnswers) -> str:
     return "\n\n".join(said_text(each.parts) for each in asked)
 
 
-def sources(given: Sequence[Passage], indexes: Sequence[int]) -> list[dict[str, Any]]:
+def sources(
+    given: Sequence[Passage], indexes: Sequence[int], limits: SourceLimits
+) -> list[dict[str, Any]]:
     """Return the parts of a UI message that name these passages, if they have a title or a url."""
-    passages = _normalized(given)
-    return [_source(passages[at]) for at in indexes if passages[at].title or passages[at].url]
+    passages = _normalized(given, limits)
+    return [_source(passages[index]) for index in indexes if _is_source(passages[index])]
+
+
+def _room(ref: ContextRef) -> float:
+    """Return how many tokens the newest turn's passages may have."""
+    window, old = ref.context.window, own_block(ref)
+    asked = sum(item.tokens for item in window.items if item.is_message(ref.turn.last.seq))
+    taken = window.prefix_tokens - (old.tokens if old else 0) + asked
+    return (messages_budget(ref.meta) - taken) * ROOM_SHARE
+
+
+def _is_source(passage: Passage) -> bool:
+    return bool(passage.title or passage.url)
 
 
 def _source(passage: Passage) -> dict[str, Any]:
@@ -112,7 +165,7 @@ def _source(passage: Passage) -> dict[str, Any]:
     return part
 
 
-def _normalized(passages: Sequence[Passage]) -> list[Passage]:
+def _normalized(passages: Sequence[Passage], limits: SourceLimits) -> list[Passage]:
     """Give each passage an id, and mend the fields that a document's own data may have spoilt."""
     return [
         replace(
@@ -120,9 +173,19 @@ def _normalized(passages: Sequence[Passage]) -> list[Passage]:
             id=_cut(each.id, ID_CHARS_MAX) or str(number),
             title=_cut(each.title, TITLE_CHARS_MAX),
             url=(each.url or "").strip() or None,
+            metadata=each.metadata if _fits_source(each.metadata, limits) else None,
         )
         for number, each in enumerate(passages, 1)
     ]
+
+
+def _fits_source(metadata: object, limits: SourceLimits) -> bool:
+    """Metadata that no answer could hold is left out, so that its passage need not be."""
+    values = [metadata]
+    for _ in range(METADATA_DEPTH_MAX):
+        lists = [value.values() if type(value) is dict else value for value in values]
+        values = [inner for items in lists if isinstance(items, _LISTS) for inner in items]
+    return not values and len(encode_json(metadata)) <= limits.bytes_max // 2
 
 
 def _cut(text: str | None, chars_max: int) -> str | None:

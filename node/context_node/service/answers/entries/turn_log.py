@@ -11,10 +11,17 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers.content import calls, tool_parts
+from context_node.service.answers.content import calls, senders, tool_parts
 from context_node.service.answers.content.marks import BLANK, as_draft, marks_of, with_marks
 from context_node.service.answers.content.messages import Stored, as_new, has_content
-from context_node.service.answers.entries import askers, estimates, passages, requests, steps
+from context_node.service.answers.entries import (
+    askers,
+    estimates,
+    passages,
+    requests,
+    screening,
+    steps,
+)
 from context_node.service.answers.entries.steps import Change
 from context_node.service.answers.shared import orphans
 from context_node.service.answers.shared.context_ref import ContextRef
@@ -36,7 +43,8 @@ from context_node.state.api.errors import (
 from context_node.state.api.marks import ENDING, LEASE, LEFT_OUT, UNFINISHED, Marks, Outcome
 from context_node.state.api.requests import Append, ChooseBranch, PatchMetadata
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import Passage
+from context_node.state.api.turns import Checked, Passage, SourceLimits
+from context_node.state.shard.screening import SCREENING_LEVEL, Pending
 from context_node.state.shard.turns import (
     WAITING_MAX,
     Batch,
@@ -47,6 +55,7 @@ from context_node.state.shard.turns import (
     TurnChange,
 )
 from context_windows.preparation.new_messages import NewMessage
+from context_windows.window.ranges import merged
 
 NO_MESSAGES = Append(())
 
@@ -136,12 +145,44 @@ class TurnLog:
         """Store messages that the window shows before the questions that wait."""
         await self._propose(ref, ref.turn, append, before_seq=ref.turn.waiting[0].seq)
 
-    async def add_passages(self, ref: ContextRef, append: Append, given: Sequence[Passage]) -> None:
+    async def add_passages(
+        self, ref: ContextRef, append: Append, given: Sequence[Passage], limits: SourceLimits
+    ) -> None:
         """Put an app's passages before the running turn's question. `append` has no messages."""
-        await ref.replica.load_window(ref.id)
+        seq, block = ref.turn.last.seq, None
+        if given or passages.own_block(ref) is not None:
+            await ref.replica.load_window(ref.id)
+            with ref.unchanged():
+                block = await passages.fitted(ref, self.appends.preparer, given, limits)
+        is_pending = seq in ref.meta.history.screening.pending.of("passages")
+        passed = Pending(passages=((seq, seq),)) if is_pending else None
+        await self._propose(ref, _with_passages(ref, block), append, block=block, passed=passed)
+
+    async def restore_passages(self, ref: ContextRef) -> None:
+        """Give the running turn its passages back. They leave the window when another branch gets
+        it, and when the turn is given up for a while."""
+        if not passages.are_missing(ref):
+            return
+        async with self.on_branch_of(ref, ref.turn.tip_seq):
+            await ref.replica.load_window(ref.id)
+            with ref.unchanged():
+                block = await passages.earlier_block(ref, self.histories)
+            if passages.are_missing(ref):
+                await self._propose(ref, _with_passages(ref, block), NO_MESSAGES, block=block)
+
+    async def note_passed(self, ref: ContextRef, passed: Sequence[Checked]) -> None:
+        """Record that the running turn's checks have passed these messages."""
         with ref.unchanged():
-            block = await passages.fitted(ref, self.appends.preparer, given)
-        await self._propose(ref, ref.turn, append, block=block)
+            settled = await screening.passed_by(StoredAnswers(self.histories, ref), passed)
+        if settled is not None:
+            await self._propose(ref, ref.turn, NO_MESSAGES, passed=settled)
+
+    async def note_rejected(self, ref: ContextRef, seqs: Collection[int]) -> None:
+        """Take questions out of the record of checks, once they are hidden for good."""
+        pending, ranges = ref.meta.history.screening.pending, merged((seq, seq) for seq in seqs)
+        settled = Pending(tuple(ranges), tuple(ranges))
+        if ref.newest is not None and pending.without(settled) != pending:
+            await self._propose(ref, ref.turn, NO_MESSAGES, passed=settled)
 
     async def join_waiting(self, ref: ContextRef, count: int) -> None:
         """Let the running turn answer up to `count` questions that wait before its empty draft,
@@ -236,7 +277,7 @@ class TurnLog:
         old, seq = ref.turn, ref.meta.last_seq + 1
         if not all(each in old.waiting for each in batch):
             raise Stale("A question that waited is gone.")
-        rest = tuple(each for each in old.waiting if each not in batch)
+        rest = senders.without_batch(old.waiting, batch)
         turn = Turn(batch[0].bare, batch[-1].bare, last_seq=seq, lost_tokens=old.lost_tokens)
         turn = replace(turn.after(steps.ACTIONS[ending]), caller=old.caller_of(batch))
         new = replace(old, waiting=rest) if old.state == "running" else turn.followed_by(rest, old)
@@ -440,10 +481,12 @@ class TurnLog:
         before_seq: int = 0,
         draft: NewMessage | None = None,
         block: Passages | None = None,
+        passed: Pending | None = None,
     ) -> Appended:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
             change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq, passages=block)
+            change = replace(change, passed=passed)
             if ref.exists:
                 last = self._handed(ref)
                 change = requests.recording(ref, last, change)
@@ -460,6 +503,12 @@ class TurnLog:
             if not (ref.exists and ref.meta.approvals == ref.approvals):
                 change = replace(change, approvals=ref.approvals)
             return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
+
+
+def _with_passages(ref: ContextRef, block: Passages | None) -> Turn:
+    """Return the running turn's record for an entry with this block, and no messages."""
+    is_recorded = block is not None and block.body and ref.replica.level() >= SCREENING_LEVEL
+    return replace(ref.turn, passages_version=ref.meta.version + 1 if is_recorded else 0)
 
 
 def _replaced_seq(ref: ContextRef) -> int:
@@ -501,18 +550,20 @@ def _as_output(
     if not (output and (draft := ref.meta.open_message(ref.turn.draft_seq))):
         return output
     reserved = ref.reserved_version(draft.seq)
-    is_rewritten = ref.context.window.rewritten_version > reserved
+    window = ref.context.window
+    # A rewrite that only concerns questions which the model does not get is not among these.
+    changed = max([rewrite.version for rewrite in window.rewrites], default=0)
     # Passages or a lower budget change the window between the draft and the model's call.
     read = last.sent.version if last is not None and last.draft_seq == draft.seq else 0
-    is_read_again = is_rewritten and read >= ref.context.window.rewritten_version
+    is_read_again = window.rewritten_version > reserved and read >= max(changed, 1)
     for position, message in enumerate(output):
-        if message.role == "assistant" and message.window_version is None and is_read_again:
+        if message.role == "assistant" and message.window_version in (None, read) and is_read_again:
             output[position] = replace(
                 message, window_version=ref.meta.version if position else read
             )
         elif message.role == "assistant" and message.window_version in (None, reserved):
             # The first keeps the version that the draft has.
-            version = reserved if is_rewritten else ref.meta.version
+            version = reserved if changed > reserved else ref.meta.version
             output[position] = replace(message, window_version=version if position else None)
     output[0] = replace(output[0], id=draft.id or output[0].id)
     return output

@@ -12,7 +12,17 @@ import msgspec
 from context_node.service.tool_rules import Guard
 from context_node.state.api.answers import Ending
 from context_node.state.api.requests import Append, MessageName, ReadWindow
-from context_node.state.api.turns import Begin, Decision, Passage, Recovery, Refusal, Write
+from context_node.state.api.turns import (
+    Begin,
+    Checked,
+    Decision,
+    Passage,
+    Recovery,
+    Refusal,
+    SourceLimits,
+    Write,
+)
+from context_node.state.shard.screening import Check
 from context_windows.preparation.new_messages import NewMessage
 
 
@@ -28,6 +38,8 @@ class Envelope(msgspec.Struct, frozen=True):
     """How long the read of that window may wait."""
     steers: bool = True
     """Whether that window may have questions that have come since the turn began."""
+    passed: Sequence[Checked] = ()
+    """What the writer's checks have passed since its last write."""
 
 
 # --- requests to begin a turn ---------------------------------------------------------------------
@@ -51,6 +63,7 @@ class Writer(msgspec.Struct, frozen=True):
     """The checked user whom it serves, as `Sender.user` has them. None if it has named none."""
     has_passages: bool
     """Whether it finds passages for its question, and may reject the question there."""
+    checks: tuple[Check, ...] = ()
 
 
 class Ask(msgspec.Struct, frozen=True):
@@ -155,6 +168,7 @@ def read_begin(request: Begin, now_ms: int, guard: Guard, user: str | None) -> I
         guard,
         user,
         request.wants_query,
+        request.checks,
     )
     if page is not None and page.answer is not None:
         tools = PageTools(page.server_tools, page.page_tools)
@@ -252,6 +266,7 @@ class GivePassages(_Kind, frozen=True):
     """Puts an app's passages before the turn's question."""
 
     passages: Sequence[Passage]
+    limits: SourceLimits = SourceLimits()
     output: Output = Output()
 
     @property
@@ -291,7 +306,7 @@ def read_write(request: Write) -> Writing:
     if request.refusal is not None:
         return Refused(request.refusal)
     if request.passages is not None:
-        return GivePassages(request.passages)
+        return GivePassages(request.passages, request.source_limits)
     if request.pause:
         return Pause(output, request.undecided, request.may_need_approval)
     return (

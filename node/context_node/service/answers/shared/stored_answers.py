@@ -58,6 +58,9 @@ class StoredAnswers:
     async def within(self, ranges: list[Range]) -> list[Stored]:
         return [each async for each in self._after(Branch(ranges), 0)]
 
+    def each_in(self, ranges: Branch) -> AsyncGenerator[Stored]:
+        return self._after(ranges, 0)
+
     def after(self, seq: int) -> AsyncGenerator[Stored]:
         """Yield the messages after `seq`, on the active branch if that has it, and otherwise on the
         newest that has."""
@@ -130,18 +133,28 @@ class StoredAnswers:
                 unread.add(seq)
         return sorted(unread)
 
-    async def joining(self) -> int:
-        """Return how many of the waiting questions the running turn may answer too. Its settings
-        must be in force."""
-        if not (waiting := self.ref.turn.waiting):
-            return 0
-        asked = await self.message(self.ref.turn.last.seq)
-        return senders.joining(waiting, senders.batch_key(self.ref.context, asked.sender))
+    async def joining(self, steers: bool) -> Sequence[Question]:
+        """Return the waiting questions that the running turn may answer too, once they have passed
+        its guard. Its settings must be in force."""
+        ref, turn = self.ref, self.ref.turn
+        waiting = [each for each in turn.waiting if steers or each.seq <= turn.joins_seq]
+        if not waiting:
+            return ()
+        asked = await self.message(turn.last.seq)
+        key = senders.batch_key(ref.context, asked.sender, "guard" in turn.checks)
+        if not (waiting := waiting[: senders.joining([*map(senders.joinable, waiting)], key)]):
+            return ()
+        # Somebody else's question may stand in between, although it no longer waits.
+        last_seq = waiting[-1].seq
+        between = Branch(ref.meta.visible(last_seq).between(asked.seq + 1, last_seq))
+        async with aclosing(self._after(between, asked.seq)) as messages:
+            async for message in messages:
+                if message.is_question and _is_foreign(message, asked):
+                    return [question for question in waiting if question.seq < message.seq]
+        return waiting
 
     async def _is_foreign(self, seq: int, question_seq: int) -> bool:
-        message = await self.message(seq)
-        is_said = message.marks.turn is None and not (message.is_hidden or message.is_erased)
-        return is_said and senders.is_foreign(message, await self.message(question_seq))
+        return _is_foreign(await self.message(seq), await self.message(question_seq))
 
     async def question(self, name: MessageName) -> Stored:
         """Return the question with this seq or id, or else the one that this message answers.
@@ -395,6 +408,11 @@ class StoredAnswers:
         if not rows:
             raise not_found(context.id)
         return [Stored.decode(body) for _, body in with_patches(replica, context, rows)]
+
+
+def _is_foreign(message: Stored, question: Stored) -> bool:
+    is_said = message.marks.turn is None and not (message.is_hidden or message.is_erased)
+    return is_said and senders.is_foreign(message, question)
 
 
 def _content(role: str, parts: object, file_key: str) -> bytes:

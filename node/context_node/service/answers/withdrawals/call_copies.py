@@ -14,6 +14,7 @@ from context_node.state.api.marks import KEPT
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.hiding import Hiding
 from context_node.state.shard.turns import Turn
+from context_windows.formats.writing.grouping import without_item_id
 from context_windows.messages.audience import AUDIENCE
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, RESULT, describe_part, part_kind
 from context_windows.preparation.new_messages import NewMessage, Part
@@ -79,6 +80,7 @@ def without_words(
     metadata, copies = {AUDIENCE: "model", KEPT: True}, []
     for message in answer:
         if parts := [part for part in tool_parts_of(message) if _call_id(part) not in known]:
+            parts = [*map(without_item_id, parts)]  # Their reasoning is withdrawn.
             bare = replace(copy(message), parts=parts, metadata=metadata, source=None, hidden=False)
             # A fork may lack its origin, so it says itself whose answer it comes from.
             copies.append(replace(bare, step_of=bare.step_of and replace(bare.step_of, kept=True)))

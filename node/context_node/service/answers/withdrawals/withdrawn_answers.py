@@ -23,7 +23,7 @@ from context_node.service.routing import On, Operations, write
 from context_node.service.windows.quote_cleanups import Erased
 from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Unprocessable
 from context_node.state.api.requests import MessageName, PatchMetadata
-from context_node.state.api.turns import Withdrawing
+from context_node.state.api.turns import Rejection, Withdrawing
 from context_node.state.apply.checks import check_active
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.turns import WAITING_MAX
@@ -57,7 +57,7 @@ class WithdrawnAnswers(Operations):
                 )
             takes_question = withdrawal_rules.takes_question(how, named)
             rejected = [await history.question(seq)] if takes_question else []
-            seqs = await self._withdraw(ref, seq, how.reason, rejected)
+            seqs = await self._withdraw(ref, seq, how.reason, rejected, how.spares_later)
         if how.is_inherited:
             return seqs
         if not seqs:
@@ -71,7 +71,7 @@ class WithdrawnAnswers(Operations):
     ) -> AsyncIterator[None]:
         """Withdraw a writer's own answer around its last write, which may have tools' results. Hold
         the context's lock."""
-        if how is None or not (seq := _newest_seq(ref, token)):
+        if how is None or not (seq := await self._own_seq(ref, token, how.seq)):
             yield
             return
         await self._mark(ref, seq, how.reason)
@@ -83,10 +83,37 @@ class WithdrawnAnswers(Operations):
             seqs = await self._withdraw(ref, seq, how.reason, questions)
             await self._reach_forks(ref.id, seqs, how.reason)
 
-    async def _reach_forks(self, context_id: str, seqs: Sequence[int], reason: str) -> None:
+    async def reject(self, ref: ContextRef, token: str, rejection: Rejection) -> None:
+        """Reject the one message to which a writer's check has objected, with its own answer. Hold
+        the context's lock. If the writer is forgotten, the next one has to check it again."""
+        if not _is_known(ref, token):
+            return
+        history = StoredAnswers(self.log.histories, ref)
+        question = await history.message(find_seq(ref.replica, ref.context, rejection.seq))
+        if question.role != "user":
+            raise Unprocessable("Only a user's message can be rejected.", field="reject")
+        reason = rejection.reason
+        seqs = await self._withdraw(ref, question.seq, reason, [question], spares_later=True)
+        await self._reach_forks(ref.id, seqs, reason, spares_later=True)
+
+    async def _own_seq(self, ref: ContextRef, token: str, named_seq: int) -> int:
+        """Return a message of a writer's answer, or 0. Once the chat has gone on, only the writer
+        knows which."""
+        if (seq := _newest_seq(ref, token)) or not (ref.exists and named_seq):
+            return seq
+        with suppress(MessageNotFound):
+            seq = find_seq(ref.replica, ref.context, named_seq)
+            message = await StoredAnswers(self.log.histories, ref).message(seq)
+            return 0 if message.marks.turn is None else seq
+        return 0
+
+    async def _reach_forks(
+        self, context_id: str, seqs: Sequence[int], reason: str, spares_later: bool = False
+    ) -> None:
         """Withdraw in each of the owner's forks what it has inherited of these messages. Raises
         `OutcomeUnknown` after trying all, if one fails."""
-        taken, how = {context_id: {*seqs}}, Withdrawing(reason, None, is_inherited=True)
+        taken = {context_id: {*seqs}}
+        how = Withdrawing(reason, None, is_inherited=True, spares_later=spares_later)
 
         async def withdraw_in(fork: Descendant) -> None:
             done = taken.setdefault(fork.id, set())
@@ -100,7 +127,12 @@ class WithdrawnAnswers(Operations):
         (await self.descendants.for_each_own(context_id, prefix, withdraw_in)).require_complete()
 
     async def _withdraw(
-        self, ref: ContextRef, seq: int, reason: str, questions: Sequence[Stored]
+        self,
+        ref: ContextRef,
+        seq: int,
+        reason: str,
+        questions: Sequence[Stored],
+        spares_later: bool = False,
     ) -> list[int]:
         """Withdraw the answer that has message `seq` or answers it, and reject `questions`."""
         history = StoredAnswers(self.log.histories, ref)
@@ -110,6 +142,8 @@ class WithdrawnAnswers(Operations):
         if questions:  # The earlier ones go only because they had no answer here.
             asked.update(await _answers_to(history, questions[-1]))
         named = [seq, *sorted(asked - {seq})]
+        if spares_later:
+            named = [each for each in named if not await _is_only_passed(history, each)]
         taken = {each: await history.message(each) for each in copies}
         for each in named:
             await self._mark(ref, each, reason)  # No page gets another word.
@@ -122,6 +156,8 @@ class WithdrawnAnswers(Operations):
             taken |= {step.seq: step for step in await self._mark(ref, each, reason)}
         seqs = sorted(each.seq for each in taken.values() if not each.is_erased)
         await self.log.writes.hide_all(ref.id, seqs)
+        with suppress(ContextTombstoned):
+            await self.write_locks.repeat(ref.id, partial(self.log.note_rejected, ref, copies))
         if ref.meta.history.derived is not None:
             async with self.write_locks.lent(ref.id):  # It waits for other erasures.
                 await self.erase_derived(ref.id, {ref.id: seqs})
@@ -196,6 +232,22 @@ async def _answers_to(history: StoredAnswers, question: Stored) -> list[int]:
     seqs = history.ref.meta.tree.siblings([start_seq]).get(start_seq, [start_seq])
     variants = [await history.message(seq) for seq in seqs]
     return [each.seq for each in variants if each.marks.question_id == question.name]
+
+
+async def _is_only_passed(history: StoredAnswers, seq: int) -> bool:
+    """Whether this is a question without an answer of its own, which a later turn has read."""
+    if not (question := await history.message(seq)).is_question:
+        return False
+    messages = (await history.answer(question, seq)).messages
+    names = {name for message in messages for name in (message.marks.turn, message.marks.joined)}
+    return bool(names - {None}) and question.name not in names
+
+
+def _is_known(ref: ContextRef, token: str) -> bool:
+    """Whether this context has given a turn to the token, and still remembers that."""
+    return bool(_newest_seq(ref, token)) or (
+        ref.newest is not None and token in ref.turn.lost_tokens
+    )
 
 
 async def _unkept_copies(history: StoredAnswers, seq: int) -> list[int]:

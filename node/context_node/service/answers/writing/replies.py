@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from context_node.service.answers.content.messages import Stored, answer_text
-from context_node.service.answers.entries import passages, requests
+from context_node.service.answers.entries import passages, requests, screening
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Envelope, Reply
@@ -18,7 +18,7 @@ from context_node.service.appends.appends import Stepped
 from context_node.state.api.errors import Stale
 from context_node.state.api.requests import ReadWindow
 from context_node.state.api.results import Appended
-from context_node.state.api.turns import TurnResult
+from context_node.state.api.turns import TurnResult, Unchecked
 from context_node.state.api.views import TurnView
 from context_node.state.shard.shard_state import not_found
 from context_node.state.shard.turns import Trial
@@ -49,7 +49,9 @@ class Replies:
         if reply.lists_started and result.is_own:
             result = replace(result, started=ref.turn.started or ())
         if reply.lists_passages and result.is_own:
-            result = replace(result, passages=passages.in_window(ref))
+            async with self.log.on_branch_of(ref, ref.turn.tip_seq):
+                await self.log.restore_passages(ref)
+                result = replace(result, passages=passages.in_window(ref))
         # A framework that does not ask has all its calls already.
         withholds = not (reply.has_more and ref.turn.started is None)
         return await self.with_next(ref, envelope, result, withholds)
@@ -80,7 +82,19 @@ class Replies:
         window = await self.log.write_locks.repeat(ref.id, attempt)
         if ref.replica.find(key) is None:  # It was purged during the read.
             raise not_found(ref.id)
+        if isinstance(window, list):
+            return TurnStep(replace(result, unchecked=window), view)
+        if "guard" in ref.turn.checks:
+            result = replace(result, unchecked=[])
         return TurnStep(result, view, window)
+
+    async def joining(self, ref: ContextRef, envelope: Envelope) -> list[int]:
+        """Return the waiting questions that the writer's next window is to have."""
+        if envelope.read is None or ref.turn.passages_version or passages.own_block(ref):
+            return []
+        with ref.unchanged():
+            questions = await StoredAnswers(self.log.histories, ref).joining(envelope.steers)
+        return [question.seq for question in questions]
 
     async def _written(
         self, ref: ContextRef, token: str, appended: Appended | None, has_more: bool
@@ -107,15 +121,26 @@ class Replies:
 
     async def _window(
         self, ref: ContextRef, envelope: Envelope, read: ReadWindow, draft_seq: int
-    ) -> Stepped:
-        """Read the window of the newest turn. Raises `Stale` if another write has got into it, as a
-        switch to another branch can."""
+    ) -> Stepped | list[Unchecked]:
+        """Read the window of the newest turn, or else list what its writer has to check first.
+        Raises `Stale` if another write has got into it, as a switch to another branch can."""
+        history = StoredAnswers(self.log.histories, ref)
+        if ref.is_run_by(envelope.token):
+            await self.log.restore_passages(ref)
         with ref.unchanged():
-            unread = await StoredAnswers(self.log.histories, ref).unread_questions(envelope.steers)
+            unread = await history.unread_questions(envelope.steers)
+            joining = await self.joining(ref, envelope) if "guard" in ref.turn.checks else []
+            left_out = {*unread} - {seq for seq in joining if seq < draft_seq}
+            due = screening.due(ref, left_out)
+            unchecked = await screening.listed(history, due)
+        if unchecked:
+            return unchecked
         trial = ref.trial or Trial((), "")
         if unread or trial.seqs:
             read = replace(read, without=(*trial.seqs, *unread), note=trial.note, base=None)
         stepped = await self._read_window(ref, envelope, read, draft_seq)
+        if ref.newest is not None and screening.due(ref, left_out) != due:
+            raise Stale("An unchecked message has come while the turn's window was read.")
         if stepped.window is not None and ref.newest is not None:
             handed = requests.handed(ref, read, stepped.window.version)
             live = self.log.answers.of(ref.replica, ref.id)

@@ -4,6 +4,7 @@ import dataclasses
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -13,7 +14,7 @@ from context_node.service.answers.content.messages import has_content
 from context_node.service.answers.content.tool_parts import waiting_ids
 from context_node.service.answers.ending import late_writes
 from context_node.service.answers.ending.ended_turns import EndedTurns
-from context_node.service.answers.entries import passages
+from context_node.service.answers.entries import screening
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals import remedies
 from context_node.service.answers.refusals.refusals import Refusals
@@ -83,7 +84,7 @@ class Writers:
         appended = self.log.appends.repeated(ref.replica, ref.context, envelope.append.key, token)
         if appended and ref.newest is not None:  # Otherwise the key is that of a plain append.
             return await self._repeat(ref, envelope, writing, appended)
-        if late_writes.goes_on(writing) or envelope.read is not None:
+        if late_writes.goes_on(writing) or envelope.read is not None or envelope.passed:
             await self.ended.resume_abandoned(ref, token)
         if not ref.is_run_by(token):
             return TurnStep(await self._write_late(ref, token, writing))
@@ -91,6 +92,8 @@ class Writers:
         self._note_writer(ref, token, writing.output)
         if token in ref.turn.lost_tokens and late_writes.repeats_results(writing, _open_ids(ref)):
             writing = Start(Output())
+        if envelope.passed:
+            await self.log.note_passed(ref, envelope.passed)
         match writing:
             case Store():
                 return await self._in_turn(ref, envelope, writing, self._store)
@@ -226,7 +229,7 @@ class Writers:
         self, ref: ContextRef, envelope: Envelope, given: GivePassages
     ) -> _Done:
         news = await self.refusals.note_output(ref, given.output)
-        await self.log.add_passages(ref, envelope.append, given.passages)
+        await self.log.add_passages(ref, envelope.append, given.passages, given.limits)
         return _Done(news=news)
 
     async def _remedy(self, ref: ContextRef, envelope: Envelope, refused: Refused) -> _Done:
@@ -248,11 +251,11 @@ class Writers:
         return await self.needs.calls_to_guard(ref) if output.start else []
 
     async def _joining(self, ref: ContextRef, envelope: Envelope) -> int:
-        """Return how many of the waiting questions the writer's next window will have."""
-        if envelope.read is None or not envelope.steers or passages.own_block(ref) is not None:
-            return 0
-        with ref.unchanged():
-            return await StoredAnswers(self.log.histories, ref).joining()
+        """Return how many of the waiting questions the writer's next window will have. None joins
+        before its guard has passed it, because its rejection would take the whole answer."""
+        seqs = await self.replies.joining(ref, envelope)
+        passed = takewhile(lambda seq: not screening.lacks_guard(ref, seq), seqs)
+        return len([*passed])
 
     async def _situation(
         self, ref: ContextRef, envelope: Envelope, output: Output, open_calls: Sequence[ToolCall]
