@@ -111,7 +111,7 @@ def test_a_window_that_is_too_large_is_asked_again(ask: Ask, provider: Provider,
 
 
 @pytest.mark.parametrize("way", ["status", "event", "finish reason"])
-def test_a_question_that_is_refused_costs_one_answer(
+def test_a_question_that_is_refused_does_not_end_its_chat(
     ask: Ask, provider: Provider, chat: Context, name: str, way: str
 ) -> None:
     def answer(request: Request) -> Answer:
@@ -127,7 +127,18 @@ def test_a_question_that_is_refused_costs_one_answer(
 
     shown = [ask(text) for text in ("Hello", "poison", "Then", "Bye")]
 
-    assert shown == ["completed", FILTERED, "completed", "completed"]
+    # ADK's exception does not show the refused request, and no whole message does. A tool may have
+    # run unseen, so the next question begins with the remedy.
+    lacks_evidence = name == "google_adk-gemini" or (name, way) == (
+        "langgraph-claude",
+        "finish reason",
+    )
+    assert shown == [
+        "completed",
+        FILTERED,
+        FILTERED if lacks_evidence else "completed",
+        "completed",
+    ]
     assert [each["seq"] for each in chat.history() if each.get("hidden")] == [3]
 
 
