@@ -7,6 +7,7 @@ import pytest
 
 from context_node.state.api.ancestry import Closure
 from context_node.state.api.usage import Payer
+from context_node.state.shard.accounts import Counts, Erased, EraseUsage, RestoreUsage, UsageRow
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
@@ -258,6 +259,14 @@ GOLDEN: list[tuple[Command, str]] = [
     (
         ShareContext("c", 1, RULES, RecallScope("t:", "k", "v")),
         "95a773686172652f31a16301940102030493a2743aa16ba176",
+    ),
+    (
+        EraseUsage(1, Erased("p", "a", "u"), Actor()),
+        "94ad75736167652d65726173652f310193a170a161a17595a0a0a0a0a772657175657374",
+    ),
+    (
+        RestoreUsage(1, [UsageRow(0, 1, "p", "u", "a", 2, "m", Counts(*range(8)))], True),
+        "94af75736167652d726573746f72652f310191980001a170a175a16102a16d980001020304050607c3",
     ),
     (BeginWithdrawal(1, ()), "93b27769746864726177616c2d626567696e2f310190"),
     (WithdrawQuotes("c", 1, RULES, ("d",)), "95aa77697468647261772f31a16301940102030491a164"),

@@ -125,6 +125,11 @@ REQUESTS: dict[str, list[tuple[str, Any]]] = {
     "exportContexts": [("/v1/export?prefix=<chat>", None), ("/v1/export?metadata.kind=chat", None)],
     "getAudit": [("/v1/audit", None), ("/v1/audit?context_id=<chat>", None)],
     "getUsage": [("/v1/usage", None)],
+    "getAccountUsage": [
+        ("/v1/accounts/usage", {"since": "2020-01-01T00:00:00Z", "by": "account", **named})
+        for named in ({}, {"prefix": "<chat>"})
+    ],
+    "eraseAccount": [("/v1/accounts/erasures", {"account": "a", "prefix": "<chat>"})],
     "addUsage": [("/v1/usage", {"usage": {"input_tokens": 1}})],
     "listPolicies": [("/v1/policies", None)],
     "getKey": [("/v1/key", None)],

@@ -22,6 +22,7 @@ from context_node.http.auth import Access, Hosts
 from context_node.http.calls import audited, endpoint
 from context_node.http.environment import ENVIRONMENT, Environment, HttpCounts, OpenStreams
 from context_node.http.handlers import (
+    accounts,
     appends,
     backups,
     cluster,
@@ -162,6 +163,7 @@ def all_routes() -> tuple[Route, ...]:
         *pages.routes,
         *policies.routes,
         *usage.routes,
+        *accounts.routes,
         *privacy.routes,
         *cluster.key_routes,
         *cluster.routes,

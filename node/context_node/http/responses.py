@@ -67,6 +67,7 @@ ERROR_STATUS: Mapping[str, int] = {
     InvalidRequest.code: 400,
     Unauthenticated.code: 401,
     Forbidden.code: 403,
+    errors.LimitReached.code: 403,
     errors.ContextNotFound.code: 404,
     errors.MessageNotFound.code: 404,
     errors.FileNotFound.code: 404,

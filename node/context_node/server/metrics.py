@@ -229,6 +229,13 @@ def _chat_metrics(node: Node) -> Iterator[Metric]:
         answers.takeovers,
         "outcome",
     )
+    gate = node.service.limit_gate
+    yield by_cause(
+        "limit_checks",
+        "Questions that a limit has refused, or that were decided without the gate or some sums.",
+        {"refused": gate.refused, "unchecked": gate.unchecked},
+        "outcome",
+    )
     recalls = node.service.appends.recaller.counts
     yield by_cause(
         "recalls",

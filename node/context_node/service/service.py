@@ -10,6 +10,8 @@ from context_node.cluster.nodes.members import ShardMap
 from context_node.cluster.replication.shard_directory import ShardDirectory
 from context_node.control.health.conditions import Readiness
 from context_node.jobs.backup.destination import Destination
+from context_node.service.accounts.gate import LimitGate
+from context_node.service.accounts.sums import AccountSums
 from context_node.service.answers.beginning.approvals import Approvals
 from context_node.service.answers.beginning.begins import Begins
 from context_node.service.answers.beginning.questions import Questions
@@ -261,12 +263,15 @@ class Service:
         refusals = Refusals(turn_log, settings, now_ms)
         needs, replies = Needs(turn_log), Replies(turn_log)
         questions = Questions(turn_log, Approvals(turn_log), self.appends, histories, self.answers)
+        self.account_sums = AccountSums(**common, feature_level=feature_level, worker=worker)
+        self.limit_gate = LimitGate(**common, sums=self.account_sums)
         self.turns = Turns(
             **common,
             begins=Begins(
                 log=turn_log,
                 questions=questions,
                 takeovers=self.takeovers,
+                gate=self.limit_gate,
                 refusals=refusals,
                 needs=needs,
                 replies=replies,

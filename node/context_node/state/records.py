@@ -27,7 +27,8 @@ ALWAYS_WRITTEN: Final = {
     "Caller": 7, "Approvals": 2, "NewHead": 12, "StoredMessage": 5, "Recount": 5, "Rules": 5,
     "Candidates": 10, "Quote": 9, "Shared": 4, "Prompt": 2, "KeptPrompt": 3, "PromptChange": 2,
     "LearnedLimit": 3, "Trial": 2, "Passages": 3,
-    "TitleSources": 2, "Origins": 2, "Pending": 2, "Screening": 2,
+    "TitleSources": 2, "Origins": 2, "Pending": 2, "Screening": 2, "Bill": 3, "Tab": 3,
+    "Booked": 2,
 }  # fmt: skip
 """Maps the name of each stored struct to its original number of fields.
 

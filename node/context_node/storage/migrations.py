@@ -23,7 +23,7 @@ from typing import Any, Final
 import apsw
 
 from context_node import __version__
-from context_node.storage import wide_fields
+from context_node.storage import account_usage, wide_fields
 from context_node.storage.errors import OtherVersion
 from context_node.storage.sqlite import PAGE_BYTES
 from context_windows.compaction.revisions import OLDEST_REVISION
@@ -52,7 +52,9 @@ class Migration:
 MIGRATIONS: Final[Sequence[Migration]] = (
     Migration(),  # The fields that records have gained in 0.5.
     Migration(),  # Those of 0.6.
-    Migration(state=Scripts(wide_fields.UP, wide_fields.DOWN)),  # And those of 0.7.
+    Migration(  # And those of 0.7.
+        state=Scripts(wide_fields.UP + account_usage.SCHEMA, wide_fields.DOWN + account_usage.DOWN)
+    ),
 )
 """The oldest first. These are all migrations of the on-disk data format, each of which raises its
 version by one. Never change a migration that has been released."""

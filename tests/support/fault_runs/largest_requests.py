@@ -195,6 +195,9 @@ class LargestRequests:
         add("eraseContexts", "", "many", body={"prefix": "many-"})
         add("resetClock", "", "many", body='{{"now_ms": {now_ms}}}', shard=0)
         add("getUsage", "", "many", "days=400")
+        everyone = {"since": "1970-01-01T00:00:00Z", "by": "user", "limit": 100_000}
+        add("getAccountUsage", "", "many", body=everyone)
+        add("eraseAccount", "", "many", body={"account": "acme"})
         add("addUsage", "", "many", body={"usage": {"input_tokens": 1}})
         add("getAudit", "", "many", "limit=1000")
 

@@ -14,6 +14,7 @@ from context_node.state.apply.references import (
     with_messages,
 )
 from context_node.state.apply.turns import with_draft
+from context_node.state.shard.accounts import EraseUsage, RestoreUsage
 from context_node.state.shard.audit import NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
 from context_node.state.shard.cluster_state import ClusterCommand
@@ -79,6 +80,7 @@ MakesRoom = (
     | Compare
     | NoteCall
     | NoteUsage
+    | EraseUsage
     | WatchRetention
     | ForgetKeys
     | ResetClock
@@ -106,6 +108,8 @@ WithoutContext = (
     | UseArchive
     | NoteCall
     | NoteUsage
+    | EraseUsage
+    | RestoreUsage
     | RestoreEvents
     | WatchRetention
     | ForgetKeys

@@ -30,6 +30,7 @@ from context_node.http.schema.responses import (
 from context_node.service.privacy.audit import AuditPosition
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart
 from context_node.service.privacy.selectors import Selector
+from context_node.service.privacy.user_usage import selected_usage
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, InvalidRequest
 from context_node.state.shard.audit import AuditEvent, AuditFilter, subject_hash
@@ -67,7 +68,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
 
     Select the contexts by id `prefix`, by `metadata`, or by both. The facts remembered about the
     user are erased too, unless other contexts still use them. With the field `user`, so are that
-    user's exchanges in the chats of others, as far as those match the rest of the selector.
+    user's exchanges in the chats of others, as far as those match the rest of the selector. So
+    is the user's usage in accounts, unless `keep_usage` is set.
 
     One request erases about 1,000 contexts. If the status is 202, repeat the request with the
     returned cursor. A retry is safe. The API key needs the scopes `read` and `write`.
@@ -92,6 +94,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     shared, threads = list[str](), list[str]()
     if page.next is None:
         shared, threads = await _erase_as_member(call, selector, body.dry_run)
+    if page.next is None and not (body.dry_run or body.keep_usage):
+        await _erase_usage(call, selector)  # Last, because a running answer would add to it.
     if closed is not None:  # This includes the tasks that a failed attempt has left.
         await call.service.closings.finish_under(selector.prefix)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
@@ -113,6 +117,12 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         advice=" ".join(obstacles) or UNSET,
         shared=shared or UNSET,
     )
+
+
+async def _erase_usage(call: Call, selector: Selector) -> None:
+    service = call.service
+    if (users := await selected_usage(selector, service.lists, service.tenants)) is not None:
+        await service.account_sums.erase(users, call.actor("selector"))
 
 
 async def _erase_as_member(

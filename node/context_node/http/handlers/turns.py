@@ -13,6 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from context_node.http.calls import Call, pre_encoded, valid_id
+from context_node.http.handlers.accounts import terms_of
 from context_node.http.handlers.appends import (
     Upload,
     respond_with_window,
@@ -104,7 +105,8 @@ async def _begin_turn(
     if body.request is not None:
         body, page = await _read_page_request(call, context_id, body, body.request, upload)
     body = await _with_stored_names(call, context_id, body)
-    request = replace(_begin(call, context_id, query, body, upload), page=page)
+    terms = await terms_of(call, context_id, body)
+    request = replace(_begin(call, context_id, query, body, upload), page=page, terms=terms)
     read = None if body.window is None else window_read(call, body.window)
     turns, timeout_s = call.service.turns, call.limits.request_timeout_s / 2
     async with upload.stored_files(call, context_id):

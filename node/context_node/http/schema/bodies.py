@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from context_node.http.schema.accounts import AccountName, Limits, PricesBody
 from context_node.http.schema.queries import Cursor, Format, Prefix
 from context_node.state.api.ancestry import Ancestry
 from context_node.state.api.answers import Ending
@@ -262,6 +263,14 @@ class TurnBody(CallBody, frozen=True):
     """
     name: Annotated[str, Meta(max_length=200)] = ""
     """The name under which the question's sender speaks."""
+    account: AccountName | UnsetType = UNSET
+    """Who pays, such as an organisation. The answer and its tokens are summed for it, and for the
+    question's sender."""
+    limits: Limits = []
+    """The question is refused if one of these is used up. Without `account`, they count in the
+    tenant's unnamed account."""
+    prices: PricesBody = {}
+    """For a limit on cost, by the name of the model. An unlisted model gets the highest."""
     recovery: Recovery | None = None
     takeover: bool = False
     """With `question` and `recovery`: begin only the turn that `POST /v1/takeovers` has offered."""
@@ -565,6 +574,8 @@ class ErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep_forks: bool = False
     """Leave the owners' public forks public, if they are not selected themselves. By default they
     become private."""
+    keep_usage: bool = False
+    """Keep what the user has used in accounts, so that their limits still hold."""
     cursor: Cursor | None = None
 
 

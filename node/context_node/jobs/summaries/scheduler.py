@@ -527,20 +527,23 @@ class Scheduler:
             accepted(await replica.propose(command))
 
     async def charge(self, run: CompactorRun, tenant: str, billed: Sequence[object]) -> None:
-        """Add the tokens spent on a summary to the tenant's daily usage. `billed` holds the `usage`
-        objects from the model's responses.
+        """Add the tokens spent on a summary to the tenant's daily usage, and to the account of the
+        newest turn. `billed` holds the `usage` objects from the model's responses.
 
         Nothing is recorded if this node no longer leads the chat's shard.
         """
         replica = self._shards.held(run.key[0])
         if replica is None or not isinstance(run.compactor, Summarize):
             return
+        context = replica.find(ContextKey(run.context_id, run.incarnation))
+        turn = None if context is None else context.meta.turn
+        bill = None if turn is None else turn.bill
         for counts in [read_usage(each) for each in billed if isinstance(each, dict)]:
             bounded = [min(count, COUNT_MAX) for count in counts]
             usage = TokenUsage(run.compactor.model[:MODEL_CHARACTERS_MAX], *bounded)
             charge = Charge(0, Payer(tenant), usage, purpose="summary")
             with suppress(ApiError):
-                accepted(await replica.propose(NoteUsage(self._now_ms(), charge)))
+                accepted(await replica.propose(NoteUsage(self._now_ms(), charge, bill=bill)))
 
     def finish(self, run: CompactorRun) -> None:
         """Record that a summary succeeded: clear the policy's last error, and queue the context

@@ -140,6 +140,13 @@ class StorageLimitExceeded(ApiError):
     code = "storage_limit_exceeded"
 
 
+class LimitReached(ApiError):
+    """A question was refused, because its sender or its account has used up a limit of the request.
+    Nothing was stored. `details["limits"]` says how much of each limit is used."""
+
+    code = "limit_reached"
+
+
 class Unavailable(ApiError):
     """The node cannot serve the request now (starting, draining, storage failed). Nothing was
     done."""

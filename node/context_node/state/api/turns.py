@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
+from context_node.state.api.accounts import Terms
 from context_node.state.api.answers import Ending
 from context_node.state.api.fields import Count, Seq
 from context_node.state.api.requests import Append, MessageName
@@ -202,6 +203,8 @@ class Begin(msgspec.Struct, frozen=True):
     """Whether the writer has passages to give."""
     checks: tuple[Literal["guard", "passages"], ...] = ()
     """The functions with which the writer checks the messages of users."""
+    terms: Terms | None = None
+    """Set from feature level 7 on."""
 
 
 class Write(msgspec.Struct, frozen=True):

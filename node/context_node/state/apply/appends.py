@@ -15,6 +15,7 @@ from context_node.state.api.results import Appended
 from context_node.state.api.searches import RecallResult
 from context_node.state.api.sent import decode_sent
 from context_node.state.api.usage import Payer, add_usage
+from context_node.state.apply.accounts import book_message
 from context_node.state.apply.archive_positions import bring_back
 from context_node.state.apply.chat_previews import may_be_preview, note_question
 from context_node.state.apply.checks import (
@@ -585,7 +586,10 @@ def _add_messages(
         sent = (
             b"" if replaced is None else (command.turn and command.turn.sent) or replaced.info.sent
         )
+        tab = book_message(state, command.turn, message, replaced and replaced.opened)
         item = _record_message(state, context, message, replaced, precedes, revision, sent)
+        if tab is not None and (opened := meta.open_message(item.seq)) is not None:
+            opened.tab = tab
         if replaced is not None and replaced.shortened is not None:
             item = with_earlier_edits(item, replaced.shortened, replaced.info.parts)
         is_shown = not message.hidden if replaced is None else replaced.is_in_window

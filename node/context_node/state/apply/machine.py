@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import ApiError, Unavailable, Unprocessable, to_result
 from context_node.state.api.results import CommandResult, Done, Put
+from context_node.state.apply.accounts import book_tokens, erase_usage
 from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
 from context_node.state.apply.checks import check_active, check_basis, conflict
@@ -58,6 +59,7 @@ from context_node.state.apply.switches import (
 )
 from context_node.state.apply.titles import checked_title
 from context_node.state.apply.turns import append_to_turn, stop_turn_if_gone
+from context_node.state.shard.accounts import EraseUsage, RestoreUsage
 from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
 from context_node.state.shard.clock_resets import reset_times
@@ -296,6 +298,11 @@ class Machine(ShardState):
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
             case NoteUsage():
                 self._note_usage(command)
+            case EraseUsage():
+                erase_usage(self, command)
+                return Done(), Event("erased", "")
+            case RestoreUsage():
+                self.changes.book(command)
             case RestoreEvents():
                 self.changes.restored_events.append(command)
                 self.changes.pending_bytes += EVENT_BYTES * len(command.events)
@@ -465,6 +472,8 @@ class Machine(ShardState):
         if reports is not None:
             self.reports = reports
             self.changes.add_charge(replace(command.charge, at_ms=self.clock_ms))
+            if command.bill is not None:
+                book_tokens(self, command.bill, command.charge.usage)
 
     def _tombstone(self, index: int, command: Tombstone) -> CommandOutcome:
         context, event = self.existing(command), None

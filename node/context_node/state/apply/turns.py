@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import IdempotencyConflict, TurnOutdated
 from context_node.state.api.results import Appended
+from context_node.state.apply.accounts import book_turn
 from context_node.state.apply.appends import append, append_draft
 from context_node.state.apply.checks import check_active
 from context_node.state.apply.files import check_files
@@ -46,6 +47,7 @@ def append_to_turn(
         event = _joined(event, append_draft(state, context, command, change.draft)[1])
     context.meta.turn = change.new
     note_turn(context.meta, change)
+    book_turn(state, context.meta, change)
     if change.passages is not None:
         add_passages(state, context, change.passages, command.rules)
         event = compaction_event(context)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.api.results import CommandResult
+from context_node.state.shard.accounts import RestoreUsage, UsageChange
 from context_node.state.shard.audit import AuditEvent, RestoreEvents
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.commands import PolicyRecord
@@ -171,6 +172,8 @@ class Changes:
     """
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
+    usage: list[UsageChange] = field(default_factory=list)
+    """The changes to the sums of accounts, in their order."""
     files: FileChanges = field(default_factory=FileChanges)
     pending_bytes: int = 0
 
@@ -203,6 +206,12 @@ class Changes:
         """Queue the token usage of one model call to be added to the stored usage statistics."""
         self.charges.append(charge)
         self.pending_bytes += CHARGE_BYTES
+
+    def book(self, change: UsageChange) -> None:
+        """Queue a change to the sums of accounts."""
+        self.usage.append(change)
+        rows = len(change.rows) if isinstance(change, RestoreUsage) else 4
+        self.pending_bytes += rows * CHARGE_BYTES
 
     def add_chunk(self, digest: bytes, number: int, data: bytes) -> None:
         """Queue one chunk of an attached file for the next database write. `digest` is the whole

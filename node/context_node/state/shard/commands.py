@@ -17,10 +17,12 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from context_node.state.api.accounts import ACCOUNTS_LEVEL
 from context_node.state.api.ancestry import ANCESTRY_LEVEL, Ancestry, Closure
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
+from context_node.state.shard.accounts import EraseUsage, RestoreUsage
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
 from context_node.state.shard.cluster_state import ClusterCommand
@@ -878,6 +880,8 @@ Command = (
     | EndForkTasks
     | NoteCall
     | NoteUsage
+    | EraseUsage
+    | RestoreUsage
     | RestoreEvents
     | WatchRetention
     | ForgetKeys
@@ -941,6 +945,7 @@ _ADDED_FIELDS: Final[Mapping[type, int]] = {
     EraseMessage: 2,
     Tombstone: 2,
     Purge: 1,
+    NoteUsage: 1,
     PatchMessageMetadata: 1,
     SwitchBranch: 2,
 }
@@ -992,6 +997,8 @@ SINCE: Final[Mapping[type, int]] = {
     AddMembers: MEMBERS_LEVEL,
     RemoveMembers: MEMBERS_LEVEL,
     EraseMember: MEMBERS_LEVEL,
+    EraseUsage: ACCOUNTS_LEVEL,
+    RestoreUsage: ACCOUNTS_LEVEL,
 }
 """Maps a command type to the version of the Raft command set that introduced it. Release 0.4
 knows the types that are not listed."""

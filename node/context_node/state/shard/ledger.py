@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from context_node.state.api.accounts import Bill
 from context_node.state.api.usage import Payer
 from context_windows.formats.reading.usage import TokenUsage
 
@@ -42,6 +43,8 @@ class NoteUsage(msgspec.Struct, frozen=True, array_like=True, tag="charge/1"):
     at_ms: int
     charge: Charge
     key: str | None = None
+    bill: Bill | None = None
+    """The account that pays too. Set from feature level 7 on."""
 
 
 def difference(before: TokenUsage, after: TokenUsage) -> TokenUsage:

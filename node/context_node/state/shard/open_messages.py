@@ -12,6 +12,7 @@ A message stays open until one of these happens:
 
 import msgspec
 
+from context_node.state.shard.accounts import Tab
 from context_windows.formats.reading.usage import TokenUsage
 
 # Replicas must agree on these limits, which are part of revision 1 of the state machine.
@@ -46,6 +47,7 @@ class OpenMessage(msgspec.Struct, array_like=True):
     so, the message's next update must take another, to keep the window's history accurate."""
     has_cut_bounds: bool = False
     """Unused. Stored records have it at this position."""
+    tab: Tab | None = None
 
     def has_timed_out(self, last_seq: int, now_ms: int) -> bool:
         return self.seq < last_seq and now_ms >= self.saved_at_ms + OPEN_MS

@@ -12,6 +12,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
+from context_node.state.api.accounts import Bill
 from context_node.state.api.errors import TurnEnded
 from context_node.state.api.views import TurnState, TurnView
 from context_node.state.shard.approvals import Approvals
@@ -58,6 +59,8 @@ class Question(msgspec.Struct, frozen=True, gc=False, array_like=True):
     key: bytes = b""
     """While it waits: a digest of its sender, model and tools. One turn answers the neighbours that
     have the same. Empty below feature level 6."""
+    bill: Bill | None = None
+    """While it waits: who pays for its turn."""
 
     @property
     def bare(self) -> Question:
@@ -170,6 +173,8 @@ class Turn(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The questions that wait up to here came before the turn began, and only lack their guard."""
     passages_version: int = 0
     """The version of the first window that had its passages, or 0 if it has none."""
+    bill: Bill | None = None
+    """Who pays, if a request has named an account or limits. Set from feature level 7 on."""
 
     def after(self, action: Action) -> Turn:
         """Return the turn in its next state. Raises `TurnEnded` if the table forbids the action."""
@@ -288,6 +293,8 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     passages: Passages | None = None
     passed: Pending | None = None
     """What no longer lacks a check."""
+    counted: Bill | None = None
+    """Who has asked for one more answer with this entry."""
 
     @property
     def returning_seq(self) -> int | None:

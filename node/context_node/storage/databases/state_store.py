@@ -38,6 +38,7 @@ from context_node.state.shard.context import SEQ_MASK, BodyInfoRow, BodyRow, IdR
 from context_node.state.shard.file_state import CHUNK_BYTES
 from context_node.state.shard.ledger import DAY_MS
 from context_node.state.shard.preamble_changes import decode_preamble
+from context_node.storage import account_usage
 from context_node.storage.databases import files, search_index
 from context_node.storage.databases import tables as sql
 from context_node.storage.databases.audit import add_events
@@ -511,7 +512,9 @@ class StateStore:
                 hashed = hashlib.blake2b(digest_size=32)
                 applied_state = (applied.index, applied.clock_ms, applied.machine)
                 hashed.update(msgspec.msgpack.encode(applied_state))
-                for statement in sql.DIGESTED:
+                # Release 0.6 lacks this table, and must get the same digest while it is empty.
+                has_accounts = connection.execute(account_usage.HAS_ROWS).get
+                for statement in *sql.DIGESTED, *[account_usage.DIGESTED] * has_accounts:
                     # In SQLite: a loop in Python would wait for the interpreter lock at each row.
                     hashed.update(connection.execute(sql.hashing(connection, statement)).get)
             finally:
@@ -586,6 +589,8 @@ class StateStore:
         if changes.charges:
             add_charges(self._database, changes.charges)
             self._charged_days.update(each.at_ms // DAY_MS for each in changes.charges)
+        if changes.usage:
+            account_usage.write(self._database, changes.usage)
         self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:

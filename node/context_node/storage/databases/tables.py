@@ -11,7 +11,8 @@ The main tables are:
 - `totals`: sums over all contexts, maintained by triggers.
 - `listings`: an index for listing contexts, maintained by triggers.
 
-`files.py`, `ledger.py`, `search_index.py` and `../wide_fields.py` describe their own tables.
+`files.py`, `ledger.py`, `search_index.py`, `../account_usage.py` and `../wide_fields.py` describe
+their own tables.
 """
 
 from typing import Any, Final
@@ -20,7 +21,7 @@ import apsw
 
 from context_node.state.shard.context import SEQ_MASK, rowid
 from context_node.state.shard.erasures import ERASED_DIGEST
-from context_node.storage import wide_fields
+from context_node.storage import account_usage, wide_fields
 from context_node.storage.databases import ledger, search_index
 from context_node.storage.databases.packing import CHECKSUM_BYTES
 from context_node.storage.databases.rows import Applied, ContextRow
@@ -93,6 +94,7 @@ CREATE TABLE file_chunks(
 CREATE TABLE file_objects(digest BLOB PRIMARY KEY, name TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE pending_file_deletions(digest BLOB PRIMARY KEY) WITHOUT ROWID;
 {wide_fields.SCHEMA}
+{account_usage.SCHEMA}
 {ledger.SCHEMA}
 {search_index.SCHEMA}"""
 

@@ -58,10 +58,10 @@ class Added(msgspec.Struct, frozen=True):
             await log.add_asides(ref, Append(_copies(ref, self.asides)))
         copies, first_seq = _copies(ref, self.others), ref.meta.last_seq + 1
         waiting = {each.seq: each for each in self.waiting if each.seq in ref.meta.branch}
-        keys = {each.seq: each.key for each in self.waiting}
+        earlier = {question.seq: question for question in self.waiting}
         for seq, (copy, original) in enumerate(zip(copies, self.others, strict=True), first_seq):
-            if original.seq in keys:
-                waiting[original.seq] = Question(seq, str(copy.id), keys[original.seq])
+            if original.seq in earlier:
+                waiting[original.seq] = replace(earlier[original.seq], seq=seq, id=str(copy.id))
         if copies or waiting:
             moved = [
                 replace(at, seq=waiting[at.seq].seq) for at in self.callers if at.seq in waiting

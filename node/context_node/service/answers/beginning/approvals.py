@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from context_node.service.answers.beginning import payers
 from context_node.service.answers.beginning.new_turns import (
     begun,
     caller_of,
@@ -42,6 +43,7 @@ class Approvals:
             raise conflict(ref.context, "No call waits for a decision. Load the messages again.")
         question = await history.question(turn.last.seq)
         senders.require_sender(writer.user, question)
+        payers.name_sender(ref, question.sender)
         if await self.end_restored(ref):
             return AskAgain(writer, ref.turn.last_seq, only_waits=True)
         answer = await history.answer(question, turn.last_seq)
@@ -118,6 +120,7 @@ class Approvals:
             caller=caller_of(ref, writer),
             guarded=writer.guard.guarded,
             judged=writer.guard.judged,
+            bill=ref.bill or paused.bill,
         )
         change = Change(pause=undecided or None)
         async with self.log.on_branch_of(ref, turn.tip_seq):

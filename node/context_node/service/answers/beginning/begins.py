@@ -1,12 +1,14 @@
 """Takes a request to begin a turn: checks its sender, applies its settings, and replies to it."""
 
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 
 from msgspec.structs import replace
 
 from context_node.cluster.replication.shard_directory import ShardDirectory
+from context_node.service.accounts.gate import LimitGate
 from context_node.service.answers.beginning import owners
 from context_node.service.answers.beginning.questions import Questions
 from context_node.service.answers.beginning.takeovers import Takeovers
@@ -15,6 +17,7 @@ from context_node.service.answers.entries import passages, screening
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.refusals.refusals import Refusals
 from context_node.service.answers.shared import members_calls
+from context_node.service.answers.shared.billing import Billing
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.intents import Envelope, read_begin
 from context_node.service.answers.shared.stored_answers import StoredAnswers
@@ -43,6 +46,7 @@ class Begins:
     refusals: Refusals
     needs: Needs
     replies: Replies
+    gate: LimitGate
     shards: ShardDirectory
     now_ms: Callable[[], int]
 
@@ -50,6 +54,15 @@ class Begins:
         self, ref: ContextRef, request: Begin, read: ReadWindow | None, timeout_s: float
     ) -> TurnStep:
         """See `Turns.begin_turn`."""
+        if request.terms is None or request.is_takeover:  # The turn has its bill already.
+            return await self._take(ref, request, read, timeout_s)
+        ref.billing = Billing(self.gate, request.terms)
+        with closing(ref.billing):
+            return await self._take(ref, request, read, timeout_s)
+
+    async def _take(
+        self, ref: ContextRef, request: Begin, read: ReadWindow | None, timeout_s: float
+    ) -> TurnStep:
         append, owner = request.append, request.owner
         if owner is not None:
             append = await owners.checked_append(ref, request, owner)
@@ -61,6 +74,9 @@ class Begins:
 
         if owner is None:
             append = await members_calls.marked(self.log.histories, ref, append, request.question)
+        if append.messages and ref.billing is not None:
+            sender = senders.sender_of_new(senders.signed(append.messages[0], owner))
+            await self.questions.admit_new(ref, append, sender)
         if append.if_version is None:
             await self.refusals.lift_old_limits(ref)
         append = await self.log.appends.with_settings(ref.replica, ref.id, append, read)
@@ -69,7 +85,7 @@ class Begins:
         if append.if_version is not None and not ref.is_run_by(request.token):
             check_version((await find_context(self.shards, ref.id))[1], append.if_version)
             # An append that is already under way can still come before the first write.
-            ref = ContextRef(ref.replica, ref.id, append.if_version)
+            ref = ContextRef(ref.replica, ref.id, append.if_version, billing=ref.billing)
 
         incarnation, user = ref.meta.incarnation if ref.exists else None, None
         if owner is not None:
@@ -101,6 +117,8 @@ class Begins:
         intent = read_begin(request, self.now_ms(), _guard(ref, request), user)
         attempt = partial(self.questions.begin, ref, intent)
         result = await self.log.write_locks.repeat(ref.id, attempt)
+        if ref.billing is not None:
+            ref.billing.close()  # Other questions need not wait for the window.
         if not result.is_own:
             return result
 

@@ -27,6 +27,7 @@ def new_turn(
         judged=writer.guard.judged,
         checks=writer.checks,
         trial=_inherited_trial(ref, first, parent_seq),
+        bill=last.bill or ref.bill,
     )
 
 
@@ -43,6 +44,8 @@ def next_turn(ref: ContextRef, answer: Answer, writer: Writer) -> Turn:
     """Return a turn that goes on from `answer`. Its messages get the same marks as the earlier
     ones, so that a page shows them as one."""
     turn = new_turn(ref, answer.first, answer.last, writer)
+    if turn.bill is None and ref.newest is not None and ref.turn.last == turn.last:
+        turn = replace(turn, bill=ref.turn.bill)
     name = answer.newest.marks.regenerate if answer.messages else None
     return turn if name is None else replace(turn, regenerate=name)
 

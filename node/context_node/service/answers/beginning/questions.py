@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.answers.beginning import other_people
+from context_node.service.answers.beginning import other_people, payers
 from context_node.service.answers.beginning.added import Added
 from context_node.service.answers.beginning.approvals import Approvals
 from context_node.service.answers.beginning.decisions import Standing, decide
@@ -71,6 +71,16 @@ class Questions:
         await self.log.close_interrupted(ref)
         return await self._begin(StoredAnswers(self.histories, ref), intent)
 
+    async def admit_new(self, ref: ContextRef, append: Append, sender: Sender) -> None:
+        """Ask the limits of a question that is not stored yet. Call this before the request's
+        settings create the context, so that a refusal leaves nothing behind."""
+        if ref.billing is None or not ref.billing.terms.limits:
+            return
+        history, id = StoredAnswers(self.histories, ref), str(append.messages[0].id)
+        await ref.replica.read_barrier()  # A new leader may not have applied the question yet.
+        if not await _stored_name(history, id):
+            await ref.billing.admit_answer(payers.payer_of(ref, sender, append))
+
     async def _begin(self, history: StoredAnswers, intent: Intent | Post) -> TurnResult:
         match intent:
             case PostQuestion():
@@ -121,6 +131,7 @@ class Questions:
             shared_seq = ref.meta.tree.branch(_parent(ref, append)).shared_seq(ref.meta.branch)
             sender, is_checked = senders.sender_of_new(ask.message), writer.user is not None
             await other_people.require_none_after(history, shared_seq, sender, is_checked)
+        await payers.admit_answer(ref, senders.sender_of_new(ask.message))
         if (turn := ref.newest) is not None:
             check_active(ref.context)
             branch = ref.meta.tree.branch(parent_seq := _parent(ref, append))
@@ -138,24 +149,28 @@ class Questions:
         question = Question(ref.meta.last_seq + 1 if ref.exists else 1, str(ask.message.id))
         if waiting or ref.state == "running":
             key = self._key(ref, writer, question.seq, senders.sender_of_new(ask.message))
-            question = replace(question, key=key)
+            question = replace(question, key=key, bill=ref.bill)
         if ref.state == "running" or senders.joining(waiting, question.key) < len(waiting):
             callers = waiting_callers(ref, writer, question.seq)
-            await self.log.add_waiting(ref, [*waiting, question], append, callers)
+            with payers.counting(ref):
+                await self.log.add_waiting(ref, [*waiting, question], append, callers)
             return TurnResult("waiting", question.seq)
         after_seq = _parent(ref, append) if ref.exists and not waiting else None
         turn = new_turn(ref, waiting[0] if waiting else question, question, writer, after_seq)
-        await self.log.start(ref, turn, append, writer.first_form)
+        with payers.counting(ref):
+            await self.log.start(ref, turn, append, writer.first_form)
         return begun(ref, question.seq)
 
     def _key(self, ref: ContextRef, writer: Writer, seq: int, sender: Sender) -> bytes:
         if writer.has_passages:  # Only its own request can search for it, and check it.
             return senders.own_key(seq)
         if "guard" not in writer.checks:
-            return senders.batch_key(ref.context, sender)
+            return senders.batch_key(ref.context, sender, bill=ref.bill)
         # It joins the turn of an earlier question only once it has passed, so that the rejection of
         # either leaves the other to its own worker.
-        return senders.apart(senders.batch_key(ref.context, sender, has_guard=True), seq)
+        return senders.apart(
+            senders.batch_key(ref.context, sender, has_guard=True, bill=ref.bill), seq
+        )
 
     async def _still_waiting(self, ref: ContextRef, parent_seq: int) -> list[Question]:
         """Return the waiting questions that have no answer on the branch up to `parent_seq`."""
@@ -226,16 +241,20 @@ class Questions:
             case "reopen":
                 assert writer.first_form is not None
                 open_seq, form = _open_seq(ref, answer), writer.first_form
+                await payers.admit_next_form(ref, question.sender, open_seq)
                 await self.approvals.reopen(ref, writer, answer, open_seq, form, started_in_page)
                 return begun(ref, seq)
             case "wait":
+                await payers.admit_answer(ref, question.sender)
                 return await self._wait(ref, writer, question)
             case "begin":
-                return await self._go_on(ref, writer, question, answer, cut_seq=0)
+                await payers.admit_answer(ref, question.sender)
+                return await self._go_on(ref, writer, question, answer, cut_seq=0, is_new=True)
             case "retry" if answer.is_withdrawn:  # Nothing may go on from its words.
                 writer = replace(writer, regenerate=f"retry-{answer.newest.seq}")
-                return await regenerate(self.log, history, writer, question, answer)
+                return await regenerate(self.log, history, writer, question, answer, is_retry=True)
             case "retry":
+                await payers.admit_call(ref, question.sender)
                 result = await self._go_on(ref, writer, question, answer, answer.retry_seq)
                 if added is not None:
                     await added.copy(self.log, ref)
@@ -275,9 +294,11 @@ class Questions:
         seq = question.seq
         # A turn answers only its own branch, and has read the questions before its own.
         if ref.turn.tip_seq in ref.meta.branch and seq > ref.turn.last.seq:
-            own = Question(seq, question.name, self._key(ref, writer, seq, question.sender))
+            key = self._key(ref, writer, seq, question.sender)
+            own = Question(seq, question.name, key, ref.bill)
             waiting = sorted([*ref.turn.waiting, own], key=lambda each: each.seq)
-            await self.log.add_waiting(ref, waiting, callers=waiting_callers(ref, writer, seq))
+            with payers.counting(ref):
+                await self.log.add_waiting(ref, waiting, callers=waiting_callers(ref, writer, seq))
         return TurnResult("waiting", seq)
 
     async def _end_wait(self, ref: ContextRef, writer: Writer, seq: int) -> TurnResult:
@@ -303,9 +324,10 @@ class Questions:
         answer: Answer,
         cut_seq: int,
         takeovers: int = 0,
+        is_new: bool = False,
     ) -> TurnResult:
         """Start a turn that goes on from `answer`. Its messages from `cut_seq` on are left on a
-        branch; with 0, all stay."""
+        branch; with 0, all stay. It `is_new` if no turn has begun this answer yet."""
         ref.check_answerable(question)
         if ref.state == "paused":  # It belongs to another question.
             await self.log.interrupt(ref, "stopped")
@@ -329,7 +351,8 @@ class Questions:
         form = writer.first_form
         if cut_seq:
             form = _with_finished_parts(ref, form, answer.newest)
-        await self.log.restart(ref, turn, cut_seq, results, form)
+        with payers.counting(ref, is_new):
+            await self.log.restart(ref, turn, cut_seq, results, form)
         return begun(ref, question.seq, kept.steps)
 
     async def _take_over(self, history: StoredAnswers, intent: TakeOver) -> TurnResult:

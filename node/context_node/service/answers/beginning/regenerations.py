@@ -1,6 +1,6 @@
 """Starts another answer to a question, on a new branch."""
 
-from context_node.service.answers.beginning import other_people
+from context_node.service.answers.beginning import other_people, payers
 from context_node.service.answers.beginning.added import Added
 from context_node.service.answers.beginning.new_turns import begun, new_turn
 from context_node.service.answers.content import senders
@@ -15,7 +15,12 @@ from context_node.state.apply.checks import conflict
 
 
 async def regenerate(
-    log: TurnLog, history: StoredAnswers, writer: Writer, question: Stored, answer: Answer
+    log: TurnLog,
+    history: StoredAnswers,
+    writer: Writer,
+    question: Stored,
+    answer: Answer,
+    is_retry: bool = False,
 ) -> TurnResult:
     """Begin a turn in place of `answer`. What was added behind the newest answer, such as a
     question that waits, is copied to the new branch, so that it stays on the page."""
@@ -37,6 +42,7 @@ async def regenerate(
             running = await history.message(ref.turn.last.seq)
         if not senders.is_sender(writer.user, running):
             raise conflict(ref.context, "Somebody else's answer is running. Try again after it.")
+    await (payers.admit_call if is_retry else payers.admit_answer)(ref, question.sender)
     if ref.state in ("running", "paused"):
         await log.interrupt(ref, "stopped")
         raise Stale("The stop may have brought an earlier answer back.")
@@ -47,6 +53,7 @@ async def regenerate(
 
     kept = answer.before(answer.start_seq)
     turn = new_turn(ref, answer.first, answer.last, writer)
-    await log.restart(ref, turn, answer.start_seq, answer=writer.first_form)
+    with payers.counting(ref, not is_retry):
+        await log.restart(ref, turn, answer.start_seq, answer=writer.first_form)
     await added.copy(log, ref)
     return begun(ref, question.seq, kept.steps)

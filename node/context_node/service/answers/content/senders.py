@@ -7,8 +7,11 @@ requests (H10).
 from collections.abc import Sequence
 from hashlib import blake2b
 
+from msgspec.structs import replace
+
 from context_node.service.answers.content import marks
 from context_node.service.answers.content.messages import Stored
+from context_node.state.api.accounts import Bill
 from context_node.state.api.errors import NotYours
 from context_node.state.shard.context import Context
 from context_node.state.shard.turns import Question
@@ -33,12 +36,15 @@ def signed(message: NewMessage, user: str | None, name: str = "") -> NewMessage:
     )
 
 
-def batch_key(context: Context, sender: Sender, has_guard: bool = False) -> bytes:
+def batch_key(
+    context: Context, sender: Sender, has_guard: bool = False, bill: Bill | None = None
+) -> bytes:
     """Return the `Question.key` of a request whose settings are in force. Instructions do not
     count, because they may have the time in them."""
     config = context.meta.config
     named = encode_json([sender, config.alias, config.model, config.policy.ref])
     named += b"guard" if has_guard else b""  # A writer without one would not check the other.
+    named += b"" if bill is None else encode_json(bill)
     return blake2b(named + context.preamble.tools, digest_size=KEY_BYTES).digest()
 
 
@@ -51,7 +57,7 @@ def apart(key: bytes, seq: int) -> bytes:
 def joinable(question: Question) -> Question:
     """Undo `apart`."""
     is_apart = question.key[KEY_BYTES:].startswith(b"/")
-    return Question(question.seq, question.id, question.key[:KEY_BYTES]) if is_apart else question
+    return replace(question, key=question.key[:KEY_BYTES]) if is_apart else question
 
 
 def without_batch(waiting: Sequence[Question], batch: Sequence[Question]) -> tuple[Question, ...]:
@@ -59,7 +65,7 @@ def without_batch(waiting: Sequence[Question], batch: Sequence[Question]) -> tup
     so no turn may answer questions on both sides of them."""
     dropped = joinable(batch[-1])
     return tuple(
-        Question(question.seq, question.id, apart(question.key, dropped.seq))
+        replace(question, key=apart(question.key, dropped.seq))
         if question.seq < dropped.seq and question.key != dropped.key
         else question
         for question in waiting

@@ -280,6 +280,7 @@ class TurnLog:
         rest = senders.without_batch(old.waiting, batch)
         turn = Turn(batch[0].bare, batch[-1].bare, last_seq=seq, lost_tokens=old.lost_tokens)
         turn = replace(turn.after(steps.ACTIONS[ending]), caller=old.caller_of(batch))
+        turn = replace(turn, bill=batch[-1].bill)
         new = replace(old, waiting=rest) if old.state == "running" else turn.followed_by(rest, old)
         is_offered = old.state == ending == "abandoned" and old.caller is not None
         if is_offered:
@@ -502,6 +503,8 @@ class TurnLog:
                 append = replace(append, messages=named)
             if not (ref.exists and ref.meta.approvals == ref.approvals):
                 change = replace(change, approvals=ref.approvals)
+            if ref.billing is not None:
+                change = replace(change, counted=ref.billing.counted)
             return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
 
 

@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.shared.billing import Billing
 from context_node.service.lookups import require_context
 from context_node.service.tool_rules import ToolRules, rules_of
+from context_node.state.api.accounts import Bill
 from context_node.state.api.errors import Stale
 from context_node.state.apply.checks import check_active, check_version, conflict
 from context_node.state.apply.switches import all_pins
@@ -29,6 +31,7 @@ class ContextRef:
     """The caller's precondition, until the first write of its request has met it."""
     approvals: Approvals | None = None
     """What the context is to remember, with the next write of this request."""
+    billing: Billing | None = None
 
     @contextmanager
     def next_write(self) -> Iterator[int]:
@@ -46,6 +49,11 @@ class ContextRef:
         yield
         if self.meta.version != version:
             raise Stale("Another write came during the read.")
+
+    @property
+    def bill(self) -> Bill | None:
+        """Who pays, if this request says so."""
+        return None if self.billing is None else self.billing.bill
 
     @property
     def exists(self) -> bool:
