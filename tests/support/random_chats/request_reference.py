@@ -143,7 +143,8 @@ class RequestReference:
     def _may_withdraw(self, request: Request, message: Message, new: Snapshot) -> bool:
         if "reject" in request.body:  # It takes one question, and what answers that by name.
             question = self._known[request.seq].question if request.seq in self._known else ""
-            steps = [at for at in self._known.values() if _is_step_of(at, message, new)]
+            known = [at for at in self._known.values() if at.seq <= len(new.messages)]
+            steps = [at for at in known if _is_step_of(at, message, new)]
             names = {
                 name.partition("~")[0] for at in steps for name in (at.turn, at.joined) if name
             }
@@ -350,10 +351,10 @@ class RequestReference:
         self._check_gone(meant, new, about)
 
     def _check_withdrawn_by_writer(self, request: Request, old: Snapshot, new: Snapshot) -> None:
-        own = old.messages[request.writer.seq - 1]
-        if own.is_erased or (
-            request.writer.fence is not None and "withdraw_seq" not in request.body
-        ):
+        is_forgotten = request.writer.fence is not None and "withdraw_seq" not in request.body
+        if is_forgotten or request.writer.seq > len(old.messages):
+            return
+        if (own := old.messages[request.writer.seq - 1]).is_erased:
             return
         path = old.path(own.seq)
         meant = [at for at in path if _is_same_answer(at, own)]

@@ -62,7 +62,7 @@ class Worker:
         self.writer: Writer | None = None
         self.running: list[Call] = []
         """The calls that it has started, and whose results it has not stored yet."""
-        self._chat, self._random = chat, chat.random
+        self._chat, self._random, self._chat_id = chat, chat.random, chat.id
         self._question, self._request, self._token = question, request, chat.name("token")
         self._regeneration = question, request.get("regenerate", regeneration)
         self._person, self._options = astuple(chat.questions[question])
@@ -382,8 +382,9 @@ class Worker:
         sent.withdraws = self.writer.may_be_stopped = True
         extent = self._random.choice(("answer", "question", "unanswered"))
         body: Json = {"ending": "failed", "error": "It was not safe.", "withdraw": extent}
-        # A purged chat's successor has other messages under the same seqs.
-        if not self.writer.is_interrupted and self._random.random() < 0.7:
+        # A fork, or a purged chat's successor, has other messages under the same seqs.
+        is_same_chat = self._chat_id == self._chat.id and not self.writer.is_interrupted
+        if is_same_chat and self._random.random() < 0.7:
             sent.interrupts |= bool(self._ending) or self.writer.fence is not None
             body["withdraw_seq"] = self.writer.seq
         await self._write(body)

@@ -30,7 +30,7 @@ from contextstore.core.refusals import AskAgain, refusal_in
 from contextstore.core.responses import ToolCall, UserMessage, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
-from contextstore.core.verdicts import verdict_in
+from contextstore.core.verdicts import caught_verdict, verdict_in
 
 TOGETHER_MAX = 16
 """How many calls of tools that only read may run at once."""
@@ -282,8 +282,9 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
         return False
     except Exception as error:
         yield output.hand_in_results()
-        refusal = None if verdict_in(error) else refusal_in(error)
-        if (yield output.may_ask_again(refusal, error)):
+        if (verdict := verdict_in(error) or caught_verdict()) is not None:
+            raise verdict from None
+        if (yield output.may_ask_again(refusal_in(error), error)):
             return False
         raise
     return True

@@ -34,7 +34,7 @@ from contextstore.core.running_calls import RunningCalls, running_ids
 from contextstore.core.turns import TurnCalls
 from contextstore.core.ui_parts import STEP_START, UiParts, is_tool_part, is_waiting
 from contextstore.core.unseen_tools import is_first_request
-from contextstore.core.verdicts import verdict_in_chunk, verdict_quoted_in
+from contextstore.core.verdicts import caught_verdict, verdict_in_chunk
 
 FREE_BYTES, BYTES_PER_S = 32 << 10, 2 << 10
 """Each save has the whole draft. So the saves that can wait may add up only to `FREE_BYTES`, or
@@ -225,7 +225,7 @@ class Output:
     def _store(self, whole: Any, has_more: bool) -> Steps[None]:
         """Store whole messages in place of the text that was shown for them."""
         turn, given = self._turn, extract_messages([whole])
-        verdict = verdict_quoted_in([message for message in given if not is_by_model(message)])
+        verdict = None if all(map(is_by_model, given)) else caught_verdict()
         messages = [*map(without_exceptions, given)]
         if verdict is not None:  # The results of calls that have run stay, so they go with it.
             turn.draft.held += messages
