@@ -122,7 +122,8 @@ class AnswerChunks:
             self._forget_aside()
         rows = self.tail.rows
         if row.is_question:
-            if not self._is_rejected:
+            # The frames may begin earlier, at a message that is still open.
+            if row.seq >= self._first_seq and not self._is_rejected:
                 self._questions.add(row.id)
             self._is_rejected |= row.seq == self._first_seq and WITHDRAWN in row.metadata
         elif rows:
