@@ -5,7 +5,7 @@
  * a turn, writes to it, and gives the live channel its heartbeats, with any streamed text.
  */
 
-import type { LiveStatus, Progress, TurnResponse, TurnView } from "./api.js";
+import type { LiveStatus, Message, Progress, TurnResponse, TurnView } from "./api.js";
 import { AccessDenied, NotFound, parseError, Stopped, Unavailable } from "./errors.js";
 import { contextInPath, type Exchange, newKey, type RequestOptions } from "./exchange.js";
 import { Stalled } from "./failures.js";
@@ -50,6 +50,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   state: TurnState = "waiting";
   /** The draft, or 0 while tools run. It changes if the node has wrongly given the turn up. */
   seq = 0;
+  /** By seq, what the answer's finished steps have used. */
+  readonly billed = new Map<number, Pick<Message, "usage" | "metadata">>();
   /** Why the node has refused streamed text. */
   error: Error | undefined;
   /** Why this worker cannot go on, although its turn is running. */
@@ -197,6 +199,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     if (step.state === "stopped" || this.state === "stopped") this.interrupt("stopped");
     else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
     else this.noteStep(step);
+    for (const { seq, usage, metadata } of step.messages) this.billed.set(seq, { usage, metadata });
     this.noteRemedies(step);
     this.lastSeq = step.seq ?? step.messages.at(-1)?.seq ?? this.lastSeq;
     this.withdrawal ??= step.withdrawn;

@@ -46,7 +46,9 @@ test("a shutdown finishes the running tool, and the next worker goes on", async 
   assert.match(await response.text(), /^(?!.*error).*Paid\..*unfinished.*interrupted/s);
   await closed;
   await until(() => answers.length);
-  assert.deepEqual(answers, [{ text: "It is paid.", ending: "completed" }]);
+  const told = answers.map(({ text, ending, id }) => ({ text, ending, id }));
+  const { id } = (await load(chat)).at(-1);
+  assert.deepEqual(told, [{ text: "It is paid.", ending: "completed", id }]);
   const [{ user, data, settings }] = takeovers;
   assert.deepEqual([user, data, settings.model], ["ada", [7], "gpt-4o"]);
   assert.match(JSON.stringify(model.doStreamCalls[1].prompt), /Be brief.*Paid\./);

@@ -78,6 +78,8 @@ for (const hasPage of [true, false]) {
 
     await chat.stop();
 
-    assert.deepEqual(await told.promise, { text: "One two", ending: "stopped" });
+    const { text, ending, usage, usageEstimated } = await told.promise;
+    assert.deepEqual([text, ending, usageEstimated], ["One two", "stopped", true]);
+    assert.equal(usage.output_tokens, 2);
   });
 }

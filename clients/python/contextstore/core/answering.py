@@ -6,10 +6,11 @@
 import inspect
 from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any
 
+from contextstore.core import answer_usage
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
 from contextstore.core.errors import (
@@ -23,6 +24,7 @@ from contextstore.core.errors import (
 )
 from contextstore.core.exchange import Steps, logger
 from contextstore.core.failures import reason_of
+from contextstore.core.items import Usage
 from contextstore.core.messages import JsonObject
 from contextstore.core.outputs import Output
 from contextstore.core.passages import Passages, as_json
@@ -30,6 +32,7 @@ from contextstore.core.refusals import AskAgain, refusal_in
 from contextstore.core.responses import ToolCall, UserMessage, Window
 from contextstore.core.results import error_message, result_message
 from contextstore.core.turns import TurnCalls
+from contextstore.core.users import UserId
 from contextstore.core.verdicts import caught_verdict, verdict_in
 
 TOGETHER_MAX = 16
@@ -60,6 +63,14 @@ class Answer:
     """The chat's lower budget for this model, if its provider has refused a window as too large."""
     hidden: tuple[int, ...] = ()
     """The seqs of earlier messages that are hidden now, because the provider refuses them."""
+    id: str | None = field(default=None, compare=False)
+    """The id under which pages show the answer. Any call that names a message takes it."""
+    sender: UserId | None = field(default=None, compare=False)
+    """The user who has asked: the `owner` of the call, or the user of `open_chat`."""
+    usage: Usage = field(default=Usage(), compare=False)
+    """The tokens of all its steps so far, and the last model."""
+    usage_estimated: bool = field(default=False, compare=False)
+    """Whether the store has counted some of them, because the provider has reported none."""
 
 
 @dataclass(frozen=True)
@@ -122,7 +133,15 @@ class Job:
         """Describe the answer once its turn was left. `error` has interrupted it, or is None."""
         self.turn.span.end(error)
         answer = self._answer(is_new, error)
-        return replace(answer, token_budget=self.turn.token_budget, hidden=self.turn.hidden)
+        answer = replace(answer, token_budget=self.turn.token_budget, hidden=self.turn.hidden)
+        steps = answer_usage.newest_forms(self.turn.messages)
+        return replace(
+            answer,
+            id=answer_usage.id_of(steps),
+            sender=self.turn.sender,
+            usage=answer_usage.usage_of(steps),
+            usage_estimated=answer_usage.is_estimated(steps),
+        )
 
     def _answer(self, is_new: bool, error: BaseException | None) -> Answer:
         turn = self.turn

@@ -98,6 +98,7 @@ class TurnCalls:
         self.guarded: list[str] = []
         """The tools of which the node hands out no call undecided."""
         self.question_seq = 0
+        self.sender = context.checked.user if context.checked else None
         self.query: str | None = None
         """The text of the questions, if the answer needs the passages that this worker has."""
         self.is_searching = False
@@ -528,8 +529,17 @@ class TurnCalls:
             self.lease.state = "abandoned"
         if self.state == "stopped":
             self.answer = "" if self.withdrawal else self.text
+            if self._is_patient and timeout_s is None:
+                yield from self._read_closed_draft()
         elif self.state in ("failed", "abandoned"):
             self.answer = None
+
+    def _read_closed_draft(self) -> Steps[None]:
+        """Get the usage of a stopped draft that the node has closed by itself."""
+        seq = self._last_seq
+        if seq and all(message["seq"] != seq for message in self.messages):
+            with suppress(ContextStoreError):  # The chat may be gone.
+                self.messages.append((yield from self._context.message(seq, "reference")))
 
     def _hand_over(self, role: Role, timeout_s: float | None) -> Steps[None]:
         """Leave the turn to another worker. For a question that waits, that takes no request."""

@@ -29,6 +29,7 @@ import type { Takeover } from "../takeovers.js";
 import { inAnswerSpan } from "../tracing.js";
 import { type UserId, userId } from "../users.js";
 import { AnswerStream, type Chunks, openStream, type Writer } from "./answer-stream.js";
+import { type AnswerUsage, usageOf } from "./answer-usage.js";
 import { AppChanges } from "./app-changes.js";
 import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
@@ -45,7 +46,7 @@ import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
 import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { ToolRuns } from "./tool-runs.js";
-import { type Answer, AnswerWriter, type Begun } from "./writer.js";
+import { AnswerWriter, type Begun, type Ended } from "./writer.js";
 
 export type { Writer } from "./answer-stream.js";
 export type { UserMessage } from "./checks.js";
@@ -56,7 +57,14 @@ export { openChat } from "./owners.js";
 export type { Passage } from "./passages.js";
 export type { ChatRequest } from "./requests.js";
 export { type WindowHooks, withWindow } from "./steps.js";
-export type { Answer } from "./writer.js";
+
+/** An answer that has ended, as `onAnswer` gets it. */
+export interface Answer extends Ended, AnswerUsage {
+  /** The id under which pages show it. Any call that names a message takes it. */
+  id: string;
+  /** The user who has asked: the option `owner`, or the user of `openChat`. */
+  sender: UserId | undefined;
+}
 
 const WINDOW = { format: "ai-sdk" } as const;
 /** How long a page's response stays open for a verdict of `onAnswer`. */
@@ -432,7 +440,11 @@ async function callModel<TOOLS extends ToolSet>(
   const tell = async () => {
     const timer = setTimeout(close, VERDICT_WAIT_MS);
     try {
-      if (writer.answer) await options.onAnswer?.({ ...writer.answer, ...turn.remedies });
+      if (writer.answer && options.onAnswer) {
+        const named = { id: begun.shownId, sender: turn.context.checked?.user };
+        const used = await usageOf(turn);
+        await options.onAnswer({ ...writer.answer, ...turn.remedies, ...named, ...used });
+      }
     } catch (error) {
       if (!masks.noteVerdict(error)) console.error("contextstore: onAnswer has failed.", error);
     }
@@ -512,7 +524,19 @@ function begunAt(
   const draftId = step.draft ? step.draft.id : sent && id;
   const hadEnding = Boolean(shown && markOf(shown, ENDING));
   const approvals = new Approvals(turn.context, step.needs_approval);
-  return { answer, draftId, window, usage, earlier, hadEnding, approvals, query: step.query };
+  // A page knows an answer by its first step, also after a retry or a takeover.
+  const shownId = shown?.id ?? step.messages[0]?.id ?? draftId ?? `seq-${step.seq}`;
+  return {
+    answer,
+    shownId,
+    draftId,
+    window,
+    usage,
+    earlier,
+    hadEnding,
+    approvals,
+    query: step.query,
+  };
 }
 
 /**

@@ -49,7 +49,7 @@ import { type FinishedStep, withStep } from "./usage.js";
 const WINDOW = { format: "ai-sdk" } as const;
 
 /** How an answer has ended. */
-export interface Answer {
+export interface Ended {
   /** The text after the last tool call. */
   text: string;
   ending: Ending;
@@ -62,6 +62,8 @@ export interface Answer {
 /** A started answer: its first form is the draft of a turn that this request holds. */
 export interface Begun {
   answer: UIMessage;
+  /** The id under which pages show the answer. */
+  shownId: string;
   /** The id of the draft. The answer has that of its first step, which may be another message. */
   draftId?: string;
   window: Window<"ai-sdk">;
@@ -89,7 +91,7 @@ export class AnswerWriter {
   /** Whether the page that has asked still reads the response. Other pages read from the node. */
   hasPage = true;
   /** The answer, once this worker has ended it. A pause and a handover are no end. */
-  answer: Answer | undefined;
+  answer: Ended | undefined;
   /** Whether the app is finding the passages. It then sees no other question than their own. */
   isSearching = false;
   readonly calls: CallStarts;

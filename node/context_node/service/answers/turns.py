@@ -77,6 +77,8 @@ class Turns(Operations):
                 self.write_locks.hold(context_id),
                 self.withdrawn.by_writer(ref, token, request.withdrawal),
             ):
+                if request.rejects_question and ref.is_run_by(token):
+                    self.answers.of(ref.replica, context_id).rejecting_token = token
                 if request.rejection is not None:
                     await self.withdrawn.reject(ref, token, request.rejection)
                 return await self.writers.write(ref, envelope, read_write(request))

@@ -244,6 +244,11 @@ class Write(msgspec.Struct, frozen=True):
     rejection: Rejection | None = None
     source_limits: SourceLimits = SourceLimits()
 
+    @property
+    def rejects_question(self) -> bool:
+        withdraws_it = self.withdrawal is not None and bool(self.withdrawal.with_question)
+        return withdraws_it or self.rejection is not None
+
 
 class Progress(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """A writer's heartbeat, with the text that its model has added to the draft."""

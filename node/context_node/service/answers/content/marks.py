@@ -6,6 +6,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from context_node.state.api.marks import (
+    ESTIMATED,
     JOINED,
     LEASE,
     OF_STATE,
@@ -44,6 +45,11 @@ def with_marks(message: NewMessage, marks: Mapping[str, Any]) -> NewMessage:
     if TURN not in marks:
         return replace(marked, step_of=None)
     return replace(marked, step_of=StepOf(marks[TURN], marks.get(JOINED), marks.get(REGENERATE)))
+
+
+def without_estimate(message: NewMessage) -> NewMessage:
+    """Return a message without the mark of an estimate, which must go wherever that usage goes."""
+    return with_fields(message, {ESTIMATED: None}) if ESTIMATED in message.metadata else message
 
 
 def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:

@@ -1,42 +1,211 @@
-"""Estimates the usage of a step that was stopped before its provider could report any."""
+"""Estimates the usage of a model's call whose provider has reported none, as after a broken stream.
+
+An estimate is our count of the window and of the output. The provider may bill more, such as
+reasoning that it has not shown. A message gets one only if a model has got a window for it.
+
+A framework that runs its own loop may report the usage of all its steps with the last. So the
+estimates of such steps wait in the leader's memory, and are dropped if a usage comes.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.service.answers.content import marks
+from context_node.service.answers.content import marks, tool_parts
+from context_node.service.answers.content.messages import Stored, has_content
 from context_node.service.answers.entries import requests
 from context_node.service.answers.shared.context_ref import ContextRef
-from context_node.service.answers.shared.live_answers import Handed
+from context_node.service.answers.shared.live_answers import LiveContext, OwnLoop
 from context_node.service.preparation import MessagePreparer
 from context_node.state.api.marks import ESTIMATED, Marks
 from context_node.state.api.requests import Append
+from context_node.state.api.sent import Sent, decode_sent
 from context_node.state.shard.turns import TurnChange
-from context_windows.formats.reading.usage import TokenUsage
+from context_windows.formats.reading.usage import COUNT_MAX, TokenUsage
+from context_windows.preparation.new_messages import NewMessage, Part
 
 
-async def with_usage(
-    ref: ContextRef,
-    preparer: MessagePreparer,
-    last: Handed | None,
-    change: TurnChange,
-    append: Append,
-) -> Append:
-    """Return an append whose stopped draft has our counts of its window and its text, unless it
-    has a usage. The provider may bill more, such as reasoning that it has not shown."""
-    opened = ref.meta.open_message(change.replaces_seq)
-    if opened is None or len(append.messages) != 1:
-        return append
-    (message,) = append.messages
-    if Marks.of(message.metadata).ending != "stopped" or message.usage is not None:
-        return append
-    stored = ref.open_message(opened.seq)
-    is_reported = (
-        opened.usage is not None and stored is not None and ESTIMATED not in stored.metadata
-    )
-    sent = requests.sent_for(ref, last, opened.seq)
-    if is_reported or sent is None or not sent.format:
-        return append
-    (counted,) = await preparer.make([message], sent.tokenizer, False, sent.model)
-    output_tokens = sum(part.tokens for part in counted.parts)
-    usage = TokenUsage(sent.read_model or sent.alias or sent.model, sent.used_tokens, output_tokens)
-    estimated = replace(marks.with_fields(message, {ESTIMATED: True}), usage=usage)
-    return replace(append, messages=[estimated], payer=append.payer or (last and last.payer))
+class Estimated(NamedTuple):
+    append: Append
+    loop: OwnLoop | None
+    """What the leader has to remember once the append is stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Estimates:
+    """Estimates for the entry of a turn that makes this `change`."""
+
+    ref: ContextRef
+    live: LiveContext
+    preparer: MessagePreparer
+    change: TurnChange
+
+    async def added_to(self, append: Append, is_in_loop: bool) -> Estimated:
+        """Return an append of a model's output with the estimate that it needs, if any. With
+        `is_in_loop`, its writer goes on without asking for a window."""
+        opened = self.ref.meta.open_message(self.change.replaces_seq)
+        before = None if opened is None else opened.usage
+        if before is not None and ESTIMATED in self._replaced.metadata:
+            first = await self._revised(append.messages[0], before)
+            return Estimated(self._with(append, 0, first), self.live.loop)
+
+        messages = [
+            message if message.usage else marks.without_estimate(message)
+            for message in append.messages
+        ]
+        append, loop = replace(append, messages=messages), self._loop
+        is_reported = before is not None or any(message.usage for message in messages)
+        finished = [*filter(_is_finished, messages)]
+        if not (finished or is_reported):
+            return Estimated(append, self.live.loop)
+        if (sent := self._sent(finished)) is None:
+            return Estimated(append, self.live.loop)
+
+        loop = loop or OwnLoop(self._token)
+        if is_reported:
+            is_in_call = bool(finished) and _may_go_on(finished[-1])
+            loop = OwnLoop(loop.token, is_in_call=is_in_call, is_reported=is_in_call)
+        else:
+            loop = await self._counted(loop, sent, finished)
+        if is_in_loop:
+            return Estimated(append, loop)
+        if loop.unbilled is None:
+            return Estimated(append, None if finished else self.live.loop)
+        if (position := _bearer(messages)) is None:
+            return Estimated(append, loop)
+        bearer = _with_estimate(messages[position], loop.unbilled)
+        return Estimated(self._with(append, position, bearer), None)
+
+    @property
+    def _token(self) -> str:
+        return "" if self.change.old is None else self.change.old.token
+
+    @property
+    def _replaced(self) -> Stored:
+        stored = self.ref.open_message(self.change.replaces_seq)
+        assert stored is not None
+        return stored
+
+    @property
+    def _loop(self) -> OwnLoop | None:
+        """The loop of this entry's writer. A message that an older turn has left open has none."""
+        loop, old = self.live.loop, self.change.old
+        if loop is None or old is None or loop.token != old.token:
+            return None
+        return loop if self.change.replaces_seq in (0, old.draft_seq, old.last_seq) else None
+
+    def _sent(self, finished: Sequence[NewMessage]) -> Sent | None:
+        """Return the request that has caused these messages, or None if no model has got one."""
+        ref, seq = self.ref, self.change.replaces_seq
+        recorded = self.change.sent
+        sent = decode_sent(recorded) if recorded else requests.sent_for(ref, None, seq)
+        if sent is not None and sent.format:
+            return sent
+        # Another leader has begun the turn, and knew its window.
+        is_inherited = sent is not None and self.live.timed_token != self._token
+        has_spoken = any(has_content(message.parts) for message in finished)
+        if self._loop is not None or (is_inherited and has_spoken):
+            return requests.before_draft(ref, seq)
+        return None
+
+    async def _counted(self, loop: OwnLoop, sent: Sent, messages: Sequence[NewMessage]) -> OwnLoop:
+        """Add the calls that have written these messages to a loop."""
+        seq, window_tokens = self.change.replaces_seq, sent.used_tokens
+        if seq and seq not in sent.without:  # The window had this step, so it is an earlier one.
+            messages = messages[1:]
+        for message in messages:
+            tokens = await self._tokens(message, sent)
+            if message.role != "assistant":
+                loop = OwnLoop(loop.token, loop.unbilled)
+            elif has_content(message.parts) or self._was_thinking(message):
+                has_calls = any(tool_parts.among(message.parts))
+                output = (
+                    await self._tokens(_without_results(message), sent) if has_calls else tokens
+                )
+                if not loop.is_reported:
+                    added = TokenUsage(
+                        _model(sent), 0 if loop.is_in_call else window_tokens, output
+                    )
+                    loop = replace(loop, unbilled=_sum(loop.unbilled, added))
+                goes_on = _may_go_on(message)
+                loop = replace(loop, is_in_call=goes_on, is_reported=goes_on and loop.is_reported)
+            window_tokens += tokens
+        return loop
+
+    def _was_thinking(self, message: NewMessage) -> bool:
+        """Whether a stop has met the model before its first word. After any other ending without
+        a word, its provider has refused the request, or has never got it."""
+        is_stopped = Marks.of(message.metadata).ending == "stopped"
+        is_rejected = self.live.rejecting_token == self._token
+        return is_stopped and bool(self.change.replaces_seq) and not is_rejected
+
+    async def _revised(self, message: NewMessage, before: TokenUsage) -> NewMessage:
+        """Return the next form of an open message that has an estimate."""
+        if message.usage not in (None, before):
+            return marks.without_estimate(message)
+        sent = requests.before_draft(self.ref, self.change.replaces_seq)
+        old = await self._tokens(_without_results(self._replaced.as_new()), sent)
+        new = await self._tokens(_without_results(message), sent)
+        return _with_estimate(message, _sum(before, TokenUsage(before.model, 0, max(0, new - old))))
+
+    async def _tokens(self, message: NewMessage, sent: Sent) -> int:
+        (counted,) = await self.preparer.make([message], sent.tokenizer, False, sent.model)
+        return sum(part.tokens for part in counted.parts)
+
+    def _with(self, append: Append, position: int, message: NewMessage) -> Append:
+        messages, handed = [*append.messages], self.live.handed
+        messages[position] = message
+        payer = append.payer or (handed and handed.payer)
+        return replace(append, messages=messages, payer=payer)
+
+
+def _with_estimate(message: NewMessage, usage: TokenUsage) -> NewMessage:
+    return replace(marks.with_fields(message, {ESTIMATED: True}), usage=usage, billed_tokens=0)
+
+
+def _is_finished(message: NewMessage) -> bool:
+    is_ended = Marks.of(message.metadata).ending is not None
+    return is_ended or not message.open or message.role != "assistant"
+
+
+def _may_go_on(message: NewMessage) -> bool:
+    """Whether the next message may be of the same response, as an item of OpenAI's Responses is."""
+    return message.role == "assistant" and not any(tool_parts.among(message.parts))
+
+
+def _bearer(messages: Sequence[NewMessage]) -> int | None:
+    """Return the position of the model's last finished message, preferably one with content."""
+    positions = [
+        position
+        for position, message in enumerate(messages)
+        if message.role == "assistant" and _is_finished(message)
+    ]
+    spoken = [position for position in positions if has_content(messages[position].parts)]
+    return max(spoken or positions, default=None)
+
+
+def _without_results(message: NewMessage) -> NewMessage:
+    return replace(message, parts=[*map(_call_alone, message.parts)], source=None)
+
+
+def _call_alone(part: Part) -> Part:
+    """A tool part has its result too, which the model has not written."""
+    if tool_parts.ToolPart.of(part) is None:
+        return part
+    kept = {
+        name: part[name] for name in ("type", "toolCallId", "toolName", "input") if name in part
+    }
+    return kept | {"state": "output-available", "output": ""}
+
+
+def _model(sent: Sent) -> str:
+    return sent.read_model or sent.alias or sent.model
+
+
+def _sum(earlier: TokenUsage | None, added: TokenUsage) -> TokenUsage:
+    if earlier is None:
+        return added
+    pairs = zip(earlier.counts, added.counts, strict=True)
+    return TokenUsage(earlier.model, *(min(COUNT_MAX, old + new) for old, new in pairs))

@@ -54,6 +54,14 @@ def sent_for(ref: ContextRef, last: Handed | None, seq: int) -> Sent | None:
     return decode_sent(stored) if stored else None
 
 
+def before_draft(ref: ContextRef, seq: int) -> Sent:
+    """Describe the present window without the open message `seq`, for a call that has got none."""
+    sent = handed(ref, ReadWindow(format=""), ref.meta.version).sent
+    is_open = ref.meta.open_message(seq) is not None
+    own = info_decoder.decode(ref.context.recent_row(seq)[2]).tokens if is_open else 0
+    return replace(sent, used_tokens=max(0, sent.used_tokens - own), without=(seq,))
+
+
 def recording(ref: ContextRef, last: Handed | None, change: TurnChange) -> TurnChange:
     """Return a change that also stores the request of the draft that it replaces, and any prompt
     that the context has not kept yet."""

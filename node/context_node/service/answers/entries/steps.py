@@ -63,6 +63,8 @@ class Change:
     too."""
     steers: bool = True
     """Whether the writer's windows may have had questions that came after the turn began."""
+    is_in_loop: bool = False
+    """Whether the writer goes on without asking for a window, as a framework does."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ first; decide again then.
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -58,6 +59,9 @@ from context_windows.preparation.new_messages import NewMessage
 from context_windows.window.ranges import merged
 
 NO_MESSAGES = Append(())
+
+_Output = Literal["step", "in_loop"]
+"""Says that an entry has a model's output, and whether its writer goes on without a window."""
 
 
 @dataclass(eq=False)
@@ -231,7 +235,10 @@ class TurnLog:
         # An empty draft gets no place in the window yet, because its model may still read them.
         is_placed = any(has_content(each.parts) for each in step.messages)
         before_seq = next(iter(unread), 0) if is_placed else 0
-        appended = await self._propose(ref, new, append, replaces_seq, before_seq, step.new_draft)
+        output: _Output = "in_loop" if change.is_in_loop else "step"
+        appended = await self._propose(
+            ref, new, append, replaces_seq, before_seq, step.new_draft, output=output
+        )
         if change.ending is not None:
             self.answers.endings[change.ending] += 1
         return appended
@@ -385,7 +392,8 @@ class TurnLog:
         message = replace(with_marks(message, kept), id=stored.id or message.id)
         if turn.draft_seq == seq:
             turn = replace(turn, draft_seq=0)
-        await self._propose(ref, turn, Append([replace(message, open=stays_open)]), seq)
+        final = Append([replace(message, open=stays_open)])
+        await self._propose(ref, turn, final, seq, output="step")
         if (
             old.is_unfinished
         ):  # The state machine has stopped its turn, so no write has counted that.
@@ -483,17 +491,18 @@ class TurnLog:
         draft: NewMessage | None = None,
         block: Passages | None = None,
         passed: Pending | None = None,
+        output: _Output | None = None,
     ) -> Appended:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
             change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq, passages=block)
             change = replace(change, passed=passed)
             if ref.exists:
-                last = self._handed(ref)
-                change = requests.recording(ref, last, change)
-                append = await estimates.with_usage(
-                    ref, self.appends.preparer, last, change, append
-                )
+                change = requests.recording(ref, self._handed(ref), change)
+            live = self.answers.of(ref.replica, ref.id) if output and append.messages else None
+            if live is not None:
+                estimator = estimates.Estimates(ref, live, self.appends.preparer, change)
+                append, loop = await estimator.added_to(append, output == "in_loop")
             if ref.has_members:
                 history = StoredAnswers(self.histories, ref)
                 messages = append.messages if draft is None else [*append.messages, draft]
@@ -505,7 +514,10 @@ class TurnLog:
                 change = replace(change, approvals=ref.approvals)
             if ref.billing is not None:
                 change = replace(change, counted=ref.billing.counted)
-            return await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
+            appended = await self.appends.append_to_turn(ref.replica, ref.id, append, change, draft)
+        if live is not None:
+            live.loop = loop
+        return appended
 
 
 def _with_passages(ref: ContextRef, block: Passages | None) -> Turn:

@@ -6,6 +6,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from context_node.cluster.replication.command_needs import id_rows
+from context_node.service.answers.content.marks import without_estimate
 from context_node.service.answers.content.messages import Stored
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.state.shard.origins import COPY
@@ -23,7 +24,7 @@ class Copier:
         """Return a copy that names its origin, and keeps its pin, hiding, audience and files.
         Unless it is given an id, it gets the next that is free."""
         return replace(
-            stored.as_new(),
+            without_estimate(stored.as_new()),
             id=id or self.next_id(stored.name),
             # A fork may lack the copies in between, so each names the first.
             copy_of=stored.fields.get("copy_of", stored.seq),

@@ -24,6 +24,7 @@ from context_node.state.api.usage import Payer
 from context_node.state.shard.context import ACTIVE, BodyRow, Context
 from context_node.state.shard.shard_state import Event
 from context_node.state.shard.turns import WAITING_MAX, Turn
+from context_windows.formats.reading.usage import TokenUsage
 from context_windows.window.preambles import Preamble
 
 Spawn = Callable[[Coroutine[Any, Any, None], str], None]
@@ -68,6 +69,18 @@ class Handed(msgspec.Struct, frozen=True):
     payer: Payer | None = None
 
 
+class OwnLoop(msgspec.Struct, frozen=True):
+    """The steps of a writer that calls its model again without asking for a window."""
+
+    token: str
+    unbilled: TokenUsage | None = None
+    """An estimate for those since the last one with a usage."""
+    is_in_call: bool = False
+    """Whether the next message may belong to the same response as the last."""
+    is_reported: bool = False
+    """Whether that response has had its usage."""
+
+
 class LiveContext:
     """Tracks the answers that are currently streaming into one context, and who is writing them."""
 
@@ -93,6 +106,9 @@ class LiveContext:
         """When the writer with `timed_token` got its turn, on the event loop's clock. None once
         its model has produced something."""
         self.handed: Handed | None = None
+        self.loop: OwnLoop | None = None
+        self.rejecting_token: str | None = None
+        """The writer whose guard has objected to a question, instead of asking its model."""
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property

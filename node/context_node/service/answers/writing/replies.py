@@ -145,6 +145,7 @@ class Replies:
             handed = requests.handed(ref, read, stepped.window.version)
             live = self.log.answers.of(ref.replica, ref.id)
             live.handed = replace(handed, payer=envelope.append.payer)
+            live.rejecting_token = None
         return stepped
 
     async def _read_window(

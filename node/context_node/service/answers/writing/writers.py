@@ -190,6 +190,8 @@ class Writers:
             open_calls, read_only = await self._calls_to_check(ref, store.output), frozenset()
         situation = await self._situation(ref, envelope, store.output, open_calls)
         meaning = writes.of_store(store, situation, read_only)
+        if writes.is_in_loop(store, has_read=envelope.read is not None):
+            meaning = meaning._replace(change=dataclasses.replace(meaning.change, is_in_loop=True))
         return _Done(await self._append(ref, envelope, store.output, meaning), news)
 
     async def _start(self, ref: ContextRef, envelope: Envelope, start: Start) -> _Done:

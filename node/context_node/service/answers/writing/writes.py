@@ -130,6 +130,13 @@ def needs_draft(output: Output) -> bool:
     return not output.messages or bool(calls.result_ids(parts))
 
 
+def is_in_loop(store: Store, has_read: bool) -> bool:
+    """Whether a writer stores steps of a run that goes on by itself. With UI messages, it has begun
+    the next step without asking for its window."""
+    messages = store.output.messages
+    return store.has_more or (len(messages) > 1 and messages[-1].open and not has_read)
+
+
 def only_saves(turn: Turn, output: Output) -> bool:
     """Whether this output only replaces the turn's draft. A trial's first words also hide its
     proven suspects."""

@@ -1,0 +1,180 @@
+"""Each call of a model is counted once, by an estimate if its provider reports no usage."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from support.api.turn_calls import MODEL, Talk
+from support.nodes.in_process import served
+from support.turns.outputs import Json
+
+WINDOW = {"format": "openai"}
+WORDS = "word " * 100
+QUESTION = "q " + "more " * 200
+REPORTED = {"input_tokens": 700, "output_tokens": 70}
+
+
+@asynccontextmanager
+async def talking(tmp_path: Path) -> AsyncIterator[Talk]:
+    async with served(tmp_path) as node:
+        yield Talk(node)
+
+
+def said(text: str, **fields: Any) -> list[Json]:
+    return [{"role": "assistant", "content": text, **fields}]
+
+
+async def booked(talk: Talk) -> tuple[int, int, int]:
+    """Return the calls, and the hundreds of input and output tokens."""
+    total = (await talk.one.ask("GET", "/usage"))["total"]
+    return total["calls"], round(total["input_tokens"] / 100), round(total["output_tokens"] / 100)
+
+
+async def estimated_seqs(talk: Talk) -> list[int]:
+    stored = await talk.stored()
+    return [message["seq"] for message in stored if message["metadata"].get("usage_estimated")]
+
+
+async def stream(talk: Talk, text: str) -> None:
+    progress = {"context_id": talk.id, "token": "q", "text": text}
+    await talk.one.ask("POST", "/live", {"turns": [progress]})
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"ending": "failed"},
+        {"ending": "abandoned"},
+        {"ending": "stopped"},
+        {"finish_reason": "length"},
+        {"withdraw": "answer", "error": "No.", "ending": "failed"},
+        {"withdraw": "question", "error": "No.", "ending": "failed"},
+    ],
+    ids=str,
+)
+async def test_an_answer_without_a_usage_is_booked_as_a_whole_one(
+    tmp_path: Path, fields: Json
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", said(WORDS), **fields)
+
+        assert await booked(talk) == (1, 2, 1)
+        assert await estimated_seqs(talk) == [2]
+
+
+async def test_a_reported_usage_is_kept(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", said(WORDS, usage=REPORTED))
+
+        assert await booked(talk) == (1, 7, 1)
+        assert await estimated_seqs(talk) == []
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"ending": "failed", "refusal": {"status": 400, "body": "Your prompt was flagged."}},
+        {"ending": "failed"},
+        {"ending": "abandoned"},
+        {"withdraw": "question", "error": "No.", "ending": "failed"},
+    ],
+    ids=str,
+)
+async def test_a_request_that_no_model_has_begun_counts_nothing(
+    tmp_path: Path, fields: Json
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", **fields)
+
+        assert await booked(talk) == (0, 0, 0)
+
+
+@pytest.mark.slow
+async def test_a_message_that_no_window_has_preceded_is_not_estimated(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION)
+        await talk.write("q", said(WORDS))
+        await talk.ask("next", window=WINDOW)
+        await talk.write("next", [MODEL.calls("", ["a"])[0] | {"usage": REPORTED}])
+        await talk.write("next", MODEL.results({"a": "Done."}))
+        await talk.write("next", said("The app says this."))
+
+        assert await booked(talk) == (1, 7, 1)
+
+
+@pytest.mark.slow
+async def test_each_step_is_counted_with_its_own_window(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", MODEL.calls(WORDS, ["a"]))
+        await talk.write("q", MODEL.results({"a": WORDS * 3}), window=WINDOW)
+        await stream(talk, WORDS)
+        await talk.write("q", ending="failed")
+
+        assert await booked(talk) == (2, 9, 2)
+        assert await estimated_seqs(talk) == [2, 4]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("usage", "expected"), [(REPORTED, (1, 7, 1)), (None, (1, 9, 2))])
+async def test_a_frameworks_steps_are_estimated_unless_its_last_has_their_usage(
+    tmp_path: Path, usage: Json | None, expected: tuple[int, int, int]
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", MODEL.calls(WORDS, ["a"]), more=True)
+        await talk.write("q", MODEL.results({"a": WORDS * 3}), more=True)
+        await talk.write("q", said(WORDS, usage=usage))
+
+        assert await booked(talk) == expected
+
+
+@pytest.mark.slow
+async def test_a_frameworks_broken_step_is_estimated_after_reported_ones(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", [MODEL.calls("", ["a"])[0] | {"usage": REPORTED}], more=True)
+        await talk.write("q", MODEL.results({"a": WORDS}), more=True)
+        await talk.write("q", said(WORDS), ending="failed")
+
+        calls, _, output = await booked(talk)
+        assert (calls, output, await estimated_seqs(talk)) == (2, 2, [4])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("usage", "expected"), [(REPORTED, (1, 7, 1)), (None, (1, 2, 2))])
+async def test_a_stopped_writers_text_revises_the_estimate(
+    tmp_path: Path, usage: Json | None, expected: tuple[int, int, int]
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW)
+        await stream(talk, WORDS)
+        await talk.call("POST", "/stop")
+        await talk.write("q", said(WORDS * 2, usage=usage), ending="stopped")
+
+        assert await booked(talk) == expected
+        assert await estimated_seqs(talk) == ([] if usage else [2])
+
+
+@pytest.mark.slow
+async def test_a_tools_result_in_a_ui_message_is_no_output(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        tool = {"type": "tool-work", "toolCallId": "a", "state": "output-available", "input": {}}
+        parts = [
+            {"type": "step-start"},
+            {"type": "text", "text": WORDS},
+            tool | {"output": WORDS * 9},
+        ]
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", [{"id": "u", "role": "assistant", "parts": parts}], ending="failed")
+
+        assert await booked(talk) == (1, 2, 1)
