@@ -80,7 +80,7 @@ def without_words(
     metadata, copies = {AUDIENCE: "model", KEPT: True}, []
     for message in answer:
         if parts := [part for part in tool_parts_of(message) if _call_id(part) not in known]:
-            parts = [*map(without_item_id, parts)]  # Their reasoning is withdrawn.
+            parts = [without_item_id(dict(part)) for part in parts]  # Their reasoning is gone.
             bare = replace(copy(message), parts=parts, metadata=metadata, source=None, hidden=False)
             # A fork may lack its origin, so it says itself whose answer it comes from.
             copies.append(replace(bare, step_of=bare.step_of and replace(bare.step_of, kept=True)))
