@@ -282,3 +282,23 @@ def test_a_transcript_has_calls_and_results_whole_with_ids_and_names() -> None:
         "[assistant]\nIn Oslo.\n\n[assistant]\nBy bike.\n\n"
         "[tool]\n[result, id c1] 7 in stock"
     )
+
+
+async def test_no_summarizer_reads_a_question_that_lacks_its_guard(tmp_path: Path) -> None:
+    async with (
+        endpoint(json_responder(chat("A summary."))) as model,
+        compacting_node(tmp_path) as node,
+    ):
+        await node.policy("summarize", {"endpoint": model.url, "model": "m"})
+        for id, has_guard in ("guarded", True), ("plain", False):
+            path, question = f"/v1/contexts/{id}", {"id": "q", "role": "user", "content": id}
+            await node.context(id)
+            await node.talk(id, 2)
+            await node.api.call("POST", f"{path}/turns", {"message": question, "guard": has_guard})
+            await node.api.call("POST", f"{path}/stop", {})
+            await node.talk(id, 16)
+
+        await node.summarised("plain")
+
+        transcripts = " ".join(asked.body["messages"][1]["content"] for asked in model.asked)
+        assert ("plain" in transcripts, "guarded" in transcripts) == (True, False)
