@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from support.api.account_calls import usage as account_usage
 from support.api.turn_calls import MODEL, Talk
 from support.nodes.in_process import served
 from support.turns.outputs import Json
@@ -178,3 +179,46 @@ async def test_a_tools_result_in_a_ui_message_is_no_output(tmp_path: Path) -> No
         await talk.write("q", [{"id": "u", "role": "assistant", "parts": parts}], ending="failed")
 
         assert await booked(talk) == (1, 2, 1)
+
+
+async def of_account(talk: Talk) -> tuple[int, int, int]:
+    """Return the answers, the reported tokens, and the hundreds of estimated ones."""
+    total = (await account_usage(talk.one))["total"]
+    reported = total["input_tokens"] + total["output_tokens"]
+    return total["answers"], reported, round((total["tokens"] - reported) / 100)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("usage", "calls", "account"),
+    [(REPORTED, (1, 7, 1), (1, 770, 0)), (None, (1, 2, 2), (1, 0, 4))],
+)
+async def test_a_writer_that_was_taken_for_dead_has_made_one_call(
+    tmp_path: Path, usage: Json | None, calls: tuple[int, ...], account: tuple[int, ...]
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW, account="acme")
+        await stream(talk, WORDS)
+        await talk.write("q", hand_over=True)  # Without an app, this abandons the turn.
+        assert await of_account(talk) == (1, 0, 3)
+
+        await talk.write("q", said(WORDS * 2, usage=usage))
+
+        assert (await booked(talk), await of_account(talk)) == (calls, account)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("text", [WORDS, ""])
+async def test_a_takeover_counts_the_call_whose_text_it_drops(tmp_path: Path, text: str) -> None:
+    async with talking(tmp_path) as talk:
+        fields: Json = {"window": WINDOW, "recovery": {"app": "shop"}}
+        await talk.ask(QUESTION, account="acme", **fields)
+        await stream(talk, text)
+        await talk.write("q", hand_over=True)
+        await talk.call("POST", "/turns", token="next", question=1, takeover=True, **fields)
+
+        await talk.write("next", said(WORDS, usage=REPORTED))
+
+        assert await booked(talk) == ((2, 9, 2) if text else (1, 7, 1))
+        assert await of_account(talk) == (1, 770, 3 if text else 0)
+        assert await estimated_seqs(talk) == []

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from context_node.state.api.accounts import Bill
 from context_node.state.api.marks import ESTIMATED
+from context_node.state.api.usage import Payer
 from context_node.state.shard.accounts import (
     ERASE_USAGE,
     QUARTER_MS,
@@ -16,7 +17,7 @@ from context_node.state.shard.accounts import (
 )
 from context_node.state.shard.audit import AuditEvent
 from context_node.state.shard.context import ContextMeta
-from context_node.state.shard.ledger import difference
+from context_node.state.shard.ledger import Charge, difference
 from context_node.state.shard.open_messages import OpenMessage
 from context_node.state.shard.shard_state import ShardState
 from context_node.state.shard.turns import TurnChange
@@ -57,6 +58,9 @@ def book_message(
         tab = Tab(bill)
     if (usage := message.usage) is None:
         return tab
+    if change is not None and change.booked_ms:
+        booked = Booked(change.booked_ms // QUARTER_MS, usage)
+        return Tab(bill, booked if _is_estimated(message) else None)
 
     if tab.answer is not None and tab.answer.usage.model != usage.model:
         for model, count in (tab.answer.usage.model, -1), (usage.model, 1):
@@ -74,6 +78,15 @@ def book_message(
     _book_estimate(state, bill, estimate, sign=1)
     answer = tab.answer and replace(tab.answer, usage=TokenUsage(usage.model))
     return Tab(bill, estimate, answer)
+
+
+def book_dropped(state: ShardState, change: TurnChange, payer: Payer) -> None:
+    """Book the estimate for the calls whose output a takeover has dropped."""
+    if (usage := change.dropped_usage) is None:
+        return
+    state.changes.add_charge(Charge(state.clock_ms, payer, usage))
+    if change.new.bill is not None:
+        _book_estimate(state, change.new.bill, Booked(state.clock_ms // QUARTER_MS, usage), sign=1)
 
 
 def book_tokens(state: ShardState, bill: Bill, usage: TokenUsage) -> None:

@@ -579,7 +579,7 @@ def _add_messages(
             precedes = later_question(context, message.window_version, first_seq)
         elif has_asides and not is_draft:
             precedes = aside_position(context, open_question(context, message), revision)
-        if message.usage is not None:
+        if message.usage is not None and not (command.turn and command.turn.booked_ms):
             _charge(state, context, command.payer or Payer(), message, replaced)
         if replaced is None and _follows_greeting(context, message, revision):
             meta.history.prompt_seq = meta.head_seq

@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from context_node.state.api.errors import IdempotencyConflict, TurnOutdated
 from context_node.state.api.results import Appended
-from context_node.state.apply.accounts import book_turn
+from context_node.state.api.usage import Payer
+from context_node.state.apply.accounts import book_dropped, book_turn
 from context_node.state.apply.appends import append, append_draft
 from context_node.state.apply.checks import check_active
 from context_node.state.apply.files import check_files
@@ -48,6 +49,7 @@ def append_to_turn(
     context.meta.turn = change.new
     note_turn(context.meta, change)
     book_turn(state, context.meta, change)
+    book_dropped(state, change, command.payer or Payer())
     if change.passages is not None:
         add_passages(state, context, change.passages, command.rules)
         event = compaction_event(context)

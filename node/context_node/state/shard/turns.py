@@ -18,6 +18,7 @@ from context_node.state.api.views import TurnState, TurnView
 from context_node.state.shard.approvals import Approvals
 from context_node.state.shard.prompts import PromptChange
 from context_node.state.shard.screening import Check, Pending
+from context_windows.formats.reading.usage import TokenUsage
 from context_windows.preparation.prepared_messages import PreparedMessage
 
 Action = Literal["write", "pause", "resume", "complete", "cut", "limit", "fail", "stop", "abandon"]
@@ -295,6 +296,11 @@ class TurnChange(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """What no longer lacks a check."""
     counted: Bill | None = None
     """Who has asked for one more answer with this entry."""
+    booked_ms: int = 0
+    """If not 0, the append only copies a draft whose usage was booked at this time. This and the
+    next field are set from feature level 7 on."""
+    dropped_usage: TokenUsage | None = None
+    """An estimate for the calls whose output a takeover drops, so that no message has them."""
 
     @property
     def returning_seq(self) -> int | None:

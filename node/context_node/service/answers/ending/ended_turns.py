@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from context_node.service.answers.content import calls, marks, tool_parts
 from context_node.service.answers.content.messages import Stored, answer_text
 from context_node.service.answers.ending import late_writes
+from context_node.service.answers.entries import estimates
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.copies import Copier
@@ -65,8 +66,9 @@ class EndedTurns:
         draft = Copier(ref).copy(given_up) if given_up.has_content else given_up.as_new()
         draft = tool_parts.reopened(replace(draft, id=id, hidden=False))
         draft = marks.with_fields(draft, {OUTCOMES: None})
+        draft, booked_ms = estimates.carried_over(ref, given_up, draft)
         async with self.log.on_branch_of(ref, 0 if is_shown else turn.last_seq):
-            await self.log.restart(ref, turn, cut_seq, answer=draft)
+            await self.log.restart(ref, turn, cut_seq, answer=draft, booked_ms=booked_ms)
         if not is_shown and ref.meta.chosen_seq != shown_seq:
             # A detour without a record has taken the restart's switch for the user's.
             await self.log.switch(ref, shown_seq)

@@ -9,6 +9,7 @@ estimates of such steps wait in the leader's memory, and are dropped if a usage 
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -19,11 +20,12 @@ from context_node.service.answers.entries import requests
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.live_answers import LiveContext, OwnLoop
 from context_node.service.preparation import MessagePreparer
+from context_node.state.api.accounts import ACCOUNTS_LEVEL
 from context_node.state.api.marks import ESTIMATED, Marks
 from context_node.state.api.requests import Append
 from context_node.state.api.sent import Sent, decode_sent
 from context_node.state.shard.turns import TurnChange
-from context_windows.formats.reading.usage import COUNT_MAX, TokenUsage
+from context_windows.formats.reading.usage import COUNT_MAX, UNKNOWN_MODEL, TokenUsage
 from context_windows.preparation.new_messages import NewMessage, Part
 
 
@@ -77,6 +79,25 @@ class Estimates:
             return Estimated(append, loop)
         bearer = _with_estimate(messages[position], loop.unbilled)
         return Estimated(self._with(append, position, bearer), None)
+
+    @property
+    def is_takeover(self) -> bool:
+        return self.change.new.state == "running" and self.change.new.token != self._token
+
+    async def with_dropped(
+        self, append: Append, draft: NewMessage | None
+    ) -> tuple[Append, TurnChange]:
+        """Return a takeover's entry with an estimate for the old writer's calls that no message
+        will have. If a part of its `draft` is kept, that gets the estimate when it is finished."""
+        is_kept = any(has_content(message.parts) for message in append.messages[:1])
+        dropped = [] if draft is None or is_kept else [draft]
+        if self.ref.replica.level() < ACCOUNTS_LEVEL or (sent := self._sent(dropped)) is None:
+            return append, self.change
+        loop = await self._counted(self._loop or OwnLoop(self._token), sent, dropped)
+        if (usage := loop.unbilled) is None:
+            return append, self.change
+        usage = replace(usage, model=usage.model or UNKNOWN_MODEL)
+        return self._with_payer(append), replace(self.change, dropped_usage=usage)
 
     @property
     def _token(self) -> str:
@@ -155,10 +176,23 @@ class Estimates:
         return sum(part.tokens for part in counted.parts)
 
     def _with(self, append: Append, position: int, message: NewMessage) -> Append:
-        messages, handed = [*append.messages], self.live.handed
+        messages = [*append.messages]
         messages[position] = message
-        payer = append.payer or (handed and handed.payer)
-        return replace(append, messages=messages, payer=payer)
+        return self._with_payer(replace(append, messages=messages))
+
+    def _with_payer(self, append: Append) -> Append:
+        handed = self.live.handed
+        return replace(append, payer=append.payer or (handed and handed.payer))
+
+
+def carried_over(ref: ContextRef, given_up: Stored, draft: NewMessage) -> tuple[NewMessage, int]:
+    """Give the copy of a draft that was wrongly abandoned its usage, so that the writer's report
+    replaces that. Also returns when it was booked, or 0 if there is none."""
+    if "usage" not in given_up.fields or ref.replica.level() < ACCOUNTS_LEVEL:
+        return draft, 0
+    draft = marks.with_fields(draft, {ESTIMATED: given_up.metadata.get(ESTIMATED)})
+    booked_ms = round(1000 * datetime.fromisoformat(given_up.fields["inserted_at"]).timestamp())
+    return replace(draft, usage=TokenUsage(**given_up.fields["usage"])), booked_ms
 
 
 def _with_estimate(message: NewMessage, usage: TokenUsage) -> NewMessage:

@@ -96,6 +96,7 @@ class TurnLog:
         cut_seq: int,
         results: Sequence[NewMessage] = (),
         answer: NewMessage | None = None,
+        booked_ms: int = 0,
     ) -> None:
         """Let `turn` go on from an earlier answer. One entry does it all, so a page never lacks
         the answer.
@@ -104,6 +105,7 @@ class TurnLog:
             cut_seq: The first message to leave behind on a branch, or 0 to keep all.
             results: Results for the earlier answer's calls, to store first.
             answer: The first form of the draft, unless calls of `turn` have to run before.
+            booked_ms: When the usage of `answer` was booked, if it has one.
         """
         turn = _running(ref, turn)
         own = marks_of(turn)
@@ -115,7 +117,8 @@ class TurnLog:
         messages = [*[with_marks(each, own) for each in results], last]
         seq = ref.meta.last_seq + len(messages)
         turn = replace(turn, last_seq=seq, draft_seq=0 if turn.calls else seq)
-        await self._propose(ref, turn, Append(messages, replaces=cut_seq or None))
+        append = Append(messages, replaces=cut_seq or None)
+        await self._propose(ref, turn, append, booked_ms=0 if turn.calls else booked_ms)
 
     async def reopen(self, ref: ContextRef, turn: Turn, seq: int, form: NewMessage) -> None:
         """Let `turn` run with the open answer `seq` as its draft, now in this form. The AI SDK goes
@@ -492,17 +495,21 @@ class TurnLog:
         block: Passages | None = None,
         passed: Pending | None = None,
         output: _Output | None = None,
+        booked_ms: int = 0,
     ) -> Appended:
         turn = orphans.with_needed_callers(turn).remembering(ref.newest)
         with ref.next_write() as version:
             change = TurnChange(version, ref.newest, turn, replaces_seq, before_seq, passages=block)
-            change = replace(change, passed=passed)
+            change = replace(change, passed=passed, booked_ms=booked_ms)
             if ref.exists:
                 change = requests.recording(ref, self._handed(ref), change)
             live = self.answers.of(ref.replica, ref.id) if output and append.messages else None
             if live is not None:
                 estimator = estimates.Estimates(ref, live, self.appends.preparer, change)
                 append, loop = await estimator.added_to(append, output == "in_loop")
+                if estimator.is_takeover:
+                    append, change = await estimator.with_dropped(append, self.draft_so_far(ref))
+                    loop = None
             if ref.has_members:
                 history = StoredAnswers(self.histories, ref)
                 messages = append.messages if draft is None else [*append.messages, draft]
