@@ -45,6 +45,7 @@ nav:
       - Agent frameworks: clients/python-agents.md
       - Retrieval, guards and refusals: using/requests.md
       - Users, teams and staff: using/users.md
+      - Usage and limits: using/plans.md
       - Recipes and tests: using/chat.md
       - Moving in: using/moving.md
       - Console: using/console.md

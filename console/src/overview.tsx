@@ -3,6 +3,7 @@
 import { useRef, useState } from "preact/hooks";
 
 import type { ContextsResponse } from "../../clients/typescript/src/api.js";
+import { Accounts } from "./accounts.tsx";
 import { addressOf } from "./address.ts";
 import { call, type ContextResponse, type UsageResponse, type UsageRow } from "./api.ts";
 import { describePoorCache } from "./cache.ts";
@@ -70,6 +71,7 @@ export function Overview() {
       {usage && usage.total.calls > 0 && <Days days={usage.days} />}
       {usage && usage.total.calls > 0 && <Rows title="Model" rows={usage.models} />}
       {usage && usage.keys.length > 1 && <Rows title="Key" rows={usage.keys} />}
+      {usage && <Accounts />}
     </main>
   );
 }

@@ -74,6 +74,32 @@ test("the overview has the totals, and a chat that needs attention is one click 
   assert.deepEqual(page.problems, []);
 });
 
+test("the overview lists the heaviest accounts and users, with their names as text", async () => {
+  const askers = [
+    ["acme", "ann", 1_000],
+    ["<img src=x>", "bob", 5_000],
+  ];
+  for (const [account, user, input_tokens] of askers) {
+    const message = { id: "q", role: "user", content: "Hello" };
+    const path = `/contexts/of-${user}/turns`;
+    await node.call("POST", `${path}?create=true&user=${user}`, { message, token: "t", account });
+    const messages = [{ role: "assistant", content: "Hi.", usage: { input_tokens } }];
+    await node.call("POST", `${path}/t/messages`, { messages });
+  }
+  const page = await open(browser, node.url);
+  const names = (by) => page.getByLabel(`Usage by ${by}`).getByRole("rowheader").allInnerTexts();
+  await page.getByRole("row", { name: "bob 1 5,000 0" }).waitFor();
+  assert.deepEqual(await names("account"), ["<img src=x>", "acme"]);
+  assert.deepEqual(await names("user"), ["bob", "ann"]);
+  assert.deepEqual(await barriers(page), []);
+  await page.getByLabel("Usage by user").scrollIntoViewIfNeeded();
+  await picture(page, "accounts");
+
+  await page.getByLabel("Month or day").selectOption("Last month");
+  await page.getByText("No answers in this period.").waitFor();
+  assert.deepEqual(page.problems, []);
+});
+
 test("the window's line says that an answer has lost steps", async () => {
   const output = "The sun shines over the town. ".repeat(40);
   const parts = Array.from({ length: 12 }, (_, step) => [

@@ -13,9 +13,8 @@ chats = APIRouter(prefix="/chats")
 
 
 async def refusal(request: Request, error: ContextStoreError):
-    """The store's reasons for these statuses are about the request, so its user may read them."""
-    if error.status in (400, 404, 409, 413, 422):
-        return PlainTextResponse(error.message, error.status)
+    if error.page_status:  # The reason is about the request, so its user may read it.
+        return PlainTextResponse(error.message, error.page_status)
     return PlainTextResponse("The chat is not available at the moment.", 503)
 
 

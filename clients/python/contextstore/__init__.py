@@ -10,6 +10,7 @@
 """
 
 from contextstore.async_store import AsyncContext, AsyncStore, AsyncTurn
+from contextstore.core.accounts import Limit, Price, UsageReport, UsageRow
 from contextstore.core.answering import Answer
 from contextstore.core.errors import (
     AccessDenied,
@@ -18,6 +19,7 @@ from contextstore.core.errors import (
     ContextStoreError,
     Deleted,
     InvalidRequest,
+    LimitReached,
     NotFound,
     RateLimited,
     Rejected,
@@ -44,6 +46,7 @@ from contextstore.core.responses import (
     Erased,
     File,
     KeyInfo,
+    LimitStatus,
     Page,
     Passage,
     PolicyPreview,
@@ -85,12 +88,16 @@ __all__ = [
     "File",
     "InvalidRequest",
     "KeyInfo",
+    "Limit",
+    "LimitReached",
+    "LimitStatus",
     "Message",
     "NotFound",
     "Page",
     "Passage",
     "Policy",
     "PolicyPreview",
+    "Price",
     "ProfileEntry",
     "RateLimited",
     "Reasoning",
@@ -113,6 +120,8 @@ __all__ = [
     "TurnTaken",
     "Unavailable",
     "Usage",
+    "UsageReport",
+    "UsageRow",
     "UserMessage",
     "Window",
     "WindowCache",

@@ -13,6 +13,7 @@ from collections.abc import (
 )
 from contextlib import aclosing
 from copy import deepcopy
+from datetime import UTC, datetime, tzinfo
 from functools import partial
 from types import EllipsisType
 from typing import Any, Literal, Unpack, overload
@@ -20,7 +21,8 @@ from urllib.parse import urlencode
 
 import anyio
 
-from contextstore.core import history_tools, lists, searches, takeovers
+from contextstore.core import accounts, history_tools, lists, searches, takeovers
+from contextstore.core.accounts import AccountId, Grouping, Limit, Period, Prices, UsageReport
 from contextstore.core.answering import Job
 from contextstore.core.background import AsyncBackground
 from contextstore.core.contexts import (
@@ -491,6 +493,7 @@ class AsyncStore:
         metadata: Mapping[str, Any] | None = None,
         dry_run: bool = False,
         keep_forks: bool = False,
+        keep_usage: bool = False,
     ) -> Receipt:
         """Permanently erase all contexts of a user, including deleted contexts that could still be
         restored (`POST /erasures`).
@@ -504,14 +507,60 @@ class AsyncStore:
             metadata: Contexts whose metadata has all these values.
             dry_run: Only report what would be erased.
             keep_forks: Leave their owners' public forks public, if those do not match themselves.
+            keep_usage: Keep the sums of what the user has used, so that their limits still hold.
+                Pass this for "delete all my chats".
 
         Raises:
             ValueError: Neither `prefix` nor `metadata` is given, or a metadata value is empty.
         """
-        common = self._shared
+        common, kept = self._shared, (keep_forks, keep_usage)
         return await self._run(
-            erasure(common.exchange, common.prefix, prefix, metadata, dry_run, keep_forks)
+            erasure(common.exchange, common.prefix, prefix, metadata, dry_run, *kept)
         )
+
+    async def usage(
+        self,
+        *,
+        account: AccountId | None = None,
+        user: UserId | EllipsisType = ...,
+        per: Period | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        time_zone: str | tzinfo = UTC,
+        by: Grouping | None = None,
+        limit: int = 100,
+        limits: Sequence[Limit] = (),
+        prices: Prices | None = None,
+    ) -> UsageReport:
+        """Sum the answers for which `respond` or `turn` has named an account or limits, also in
+        chats that are gone (`POST /accounts/usage`).
+
+            report = await store.usage(account="acme", per="month", by="user")
+
+        Args:
+            account: By default, all accounts.
+            user: By default, all senders.
+            per: The period, or else `since`. These and `time_zone` are as in `Limit`. By default
+                it is this month.
+            by: What the `rows` are. A day is one of UTC.
+            limit: The most rows.
+            limits: The limits of which to say what is left, for `user` in `account`.
+            prices: With them, each row has its `cost`.
+
+        Raises:
+            ValueError: `user` is None or empty, or a time has no time zone.
+        """
+        fields = accounts.terms(account, limits, prices)
+        fields |= accounts.period_fields(per, since, until, time_zone)
+        fields |= {"user": None if user is ... else required_user_id(user), "by": by}
+        fields["limit"] = limit
+        return await self._run(accounts.report(self._shared.exchange, self._shared.prefix, fields))
+
+    async def erase_account(self, account: AccountId) -> bool:
+        """Permanently erase the usage of an account and of its users (`POST /accounts/erasures`).
+        Its chats stay. Returns whether it had any."""
+        common = self._shared
+        return await self._run(accounts.erasure(common.exchange, common.prefix, account))
 
     async def export(
         self, prefix: str = "", *, metadata: Mapping[str, Any] | None = None, notes: bool = False
@@ -964,6 +1013,9 @@ class AsyncContext:
         *,
         owner: UserId | EllipsisType | None = ...,
         name: str | None = None,
+        account: AccountId | None = None,
+        limits: Sequence[Limit] = (),
+        prices: Prices | None = None,
         format: Format = "openai",
         guard: Callable[[UserMessage], Any] | None = None,
         passages: Passages | Callable[[str], Any] | None = None,
@@ -1007,6 +1059,11 @@ class AsyncContext:
             owner: The user who asks. It does what `open_chat` does with `create`, in the same
                 request as the question. So a member may ask too.
             name: The name under which that user speaks. The model and pages see it.
+            account: Who pays, such as an organisation. The store sums the usage of the account and
+                of each sender. A takeover needs none, because its turn remembers who pays.
+            limits: How much the sender or the account may use. An approval, a takeover and a
+                repeated question are never refused.
+            prices: What each model costs, for a limit on `cost`.
             format: The format of the window that `ask` gets.
             guard: Gets each message of a user before any model reads it, and raises `Rejected` to
                 refuse it. Any other exception fails the answer.
@@ -1031,6 +1088,7 @@ class AsyncContext:
         Raises:
             Conflict: The id was used for another message, the question is erased, hidden or
                 somebody else's, or the call does not wait for a decision.
+            LimitReached: One of `limits` is used up. Nothing was stored.
             NotFound: No message has this seq or id, or the chat is not that of `owner`.
             TypeError: `needs_approval` is given without `run_tool`, or `owner` is no id.
         """
@@ -1040,7 +1098,7 @@ class AsyncContext:
         read = WindowRead(format, None, None, None)
         # Without `run_tool`, a framework may start each call as soon as the model has made it.
         fields: JsonObject = {**options, "recall": recall, "hold_calls": run_tool is not None}
-        fields["name"] = name
+        fields |= {"name": name, **accounts.terms(account, limits, prices)}
         if isinstance(safe_tools, str):
             raise TypeError("safe_tools takes a list of tool names.")
         if app := self._store._app:
@@ -1061,6 +1119,9 @@ class AsyncContext:
         question: Any,
         *,
         name: str | None = None,
+        account: AccountId | None = None,
+        limits: Sequence[Limit] = (),
+        prices: Prices | None = None,
         format: Format | None = None,
         replaces: MessageName | None = None,
         regenerate: str | None = None,
@@ -1080,6 +1141,7 @@ class AsyncContext:
                 seq or id is enough, or that of its answer. A paused turn goes on only with a
                 `Decision`, or a list of them, in place of the question.
             name: The name under which the question's sender speaks.
+            account: Who pays. This, `limits` and `prices` are as for `respond`.
             format: The format that you will pass to `AsyncTurn.window`. It saves that request.
             replaces: The seq or id of the question that the user has edited. The edited question
                 needs a new id.
@@ -1093,13 +1155,15 @@ class AsyncContext:
         Raises:
             ValueError: The question has no id, or `answer_s` is not positive.
             Conflict: The id was used for another message, or the question is erased or hidden.
+            LimitReached: One of `limits` is used up. Nothing was stored.
             NotFound: No message has this seq or id.
         """
         calls = TurnCalls(self._calls.for_turn(), answer_s, self._store._live)
         options = {"replaces": replaces, "regenerate": regenerate, "if_busy": if_busy}
         read = None if format is None else WindowRead(format, None, None, None)
         turn = AsyncTurn(self._store, calls)
-        return Entering(turn._begin(question, read, {**options, "recall": recall, "name": name}))
+        fields = {"recall": recall, "name": name, **accounts.terms(account, limits, prices)}
+        return Entering(turn._begin(question, read, {**options, **fields}))
 
     async def stop(self, turn: str | None = None) -> int:
         """Stop the running turn and the questions that wait, as for a stop button. The text so far

@@ -8,6 +8,7 @@ import openapiTS, { astToString } from "openapi-typescript";
 
 /** The types that the client uses. Those that they refer to are added. */
 const ROOTS = [
+  "AccountUsageResponse",
   "AppendResponse",
   "AuditResponse",
   "ContextResponse",

@@ -5,6 +5,49 @@ export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
         /**
+         * AccountUsageResponse
+         * @description The answers and tokens of a period.
+         */
+        AccountUsageResponse: {
+            total: components["schemas"]["AccountRow"];
+            rows: components["schemas"]["AccountRow"][];
+            has_more: boolean;
+            limits: components["schemas"]["LimitStatus"][];
+        };
+        /**
+         * AccountRow
+         * @description What an account, a user, a model or a day has used.
+         */
+        AccountRow: {
+            name: string;
+            answers: number;
+            input_tokens: number;
+            output_tokens: number;
+            cache_read_tokens: number;
+            cache_write_tokens: number;
+            reasoning_tokens: number;
+            estimated_input_tokens: number;
+            estimated_output_tokens: number;
+            tokens: number;
+            cost?: number;
+            prefix?: string;
+        };
+        /**
+         * LimitStatus
+         * @description A limit, and how much of it is used.
+         */
+        LimitStatus: {
+            answers?: number;
+            tokens?: number;
+            cost?: number;
+            /** Format: date-time */
+            since: string;
+            /** @default false */
+            shared: boolean;
+            used: number;
+            left: number;
+        };
+        /**
          * AppendResponse
          * @description The result of an append. `seq` is the seq of the last appended message. Some fields appear
          *     only in certain cases:
@@ -1284,6 +1327,9 @@ export interface components {
     headers: never;
     pathItems: never;
 }
+export type AccountUsageResponse = components['schemas']['AccountUsageResponse'];
+export type AccountRow = components['schemas']['AccountRow'];
+export type LimitStatus = components['schemas']['LimitStatus'];
 export type AppendResponse = components['schemas']['AppendResponse'];
 export type RecallResponse = components['schemas']['RecallResponse'];
 export type FormattedWindow = components['schemas']['FormattedWindow'];

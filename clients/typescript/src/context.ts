@@ -1,5 +1,6 @@
 /** `Context`, which reads and writes one conversation, and the options of its methods. */
 
+import { TERMS } from "./accounts.js";
 import type {
   AppendResponse,
   ContextResponse,
@@ -479,11 +480,13 @@ export class Context {
    * @throws `TypeError` if the question has no id, or `answerMs` is not positive.
    * @throws `Conflict` if the id was used for another message, or the question is erased, hidden
    *   or somebody else's.
+   * @throws `LimitReached` if one of `limits` is used up. Nothing was stored.
    * @throws `NotFound` if no message has this seq or id.
    */
   turn(question: object | number | string, options: TurnOptions = {}): Promise<Turn> {
     checkOptions(options, [
       "name",
+      ...TERMS,
       "format",
       "replaces",
       "regenerate",

@@ -1,6 +1,6 @@
 /** The errors of the client. Each says what to do about it. */
 
-import type { AppendResponse, Problem } from "./api.js";
+import type { AppendResponse, components, Problem } from "./api.js";
 
 /**
  * An error of a call. `code`, `status` and `details` are those of the response, if there was one.
@@ -101,6 +101,19 @@ export class StorageLimitExceeded extends ContextStoreError {
 }
 
 /**
+ * One of the call's `limits` is used up, so the question was not stored. It is not retried. `message`
+ * is a sentence for the user.
+ */
+export class LimitReached extends ContextStoreError {
+  override name = "LimitReached";
+
+  /** Each of the call's limits, with what is `used` and what is `left`. */
+  get limits(): components["schemas"]["LimitStatus"][] {
+    return this.details.limits;
+  }
+}
+
+/**
  * `step` has appended its messages, as `appended` says, but got no window. Do not append them
  * again; call `window`.
  */
@@ -135,6 +148,7 @@ const BY_STATUS: Record<number, typeof ContextStoreError> = {
 
 const BY_CODE: Record<string, typeof ContextStoreError> = {
   context_tombstoned: Deleted,
+  limit_reached: LimitReached,
   rate_limited: RateLimited,
   storage_limit_exceeded: StorageLimitExceeded,
 };

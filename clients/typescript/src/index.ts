@@ -9,6 +9,7 @@
  *     await chat.append(await openai.chat.completions.create({ model, ...window.request }));
  */
 
+export type { Limit, Price, Terms, UsageOptions, UsageReport } from "./accounts.js";
 export type {
   AppendResponse,
   AuditEventResponse,

@@ -50,14 +50,15 @@ export interface AuditFilter {
 
 export async function erase(
   shared: Shared,
-  options: Selector & { dryRun?: boolean; keepForks?: boolean },
+  options: Selector & { dryRun?: boolean; keepForks?: boolean; keepUsage?: boolean },
 ): Promise<Receipt> {
-  checkOptions(options, ["prefix", "metadata", "dryRun", "keepForks"]);
+  checkOptions(options, ["prefix", "metadata", "dryRun", "keepForks", "keepUsage"]);
   const dry_run = !!options.dryRun;
   const selector = {
     ...checked(shared, options),
     dry_run,
     keep_forks: options.keepForks || undefined,
+    keep_usage: options.keepUsage || undefined,
   };
   const sum = { dry_run, contexts: 0, messages: 0, ids: [] as string[] };
   const request_ids: string[] = [];

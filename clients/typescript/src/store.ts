@@ -1,5 +1,6 @@
 /** The client of a Context Store. */
 
+import { eraseAccount, usage, type UsageOptions, type UsageReport } from "./accounts.js";
 import type { AuditEventResponse, ContextResponse, ContextsResponse, KeyResponse } from "./api.js";
 import type { ProfileEntry } from "./api.js";
 import { fetchTrusting } from "./authority.js";
@@ -311,9 +312,31 @@ export class Store {
       dryRun?: boolean;
       /** Leave their owners' public forks public, if those do not match themselves. */
       keepForks?: boolean;
+      /** Keep the sums of what the user has used, so that their limits still hold. */
+      keepUsage?: boolean;
     },
   ): Promise<Receipt> {
     return erase(this.shared, options);
+  }
+
+  /**
+   * Sum the answers for which `respond` or `turn` has named an account or limits, also in chats that
+   * are gone (`POST /accounts/usage`). With `limits`, it says what is left of each.
+   *
+   *     const { rows } = await store.usage({ account: "acme", per: "month", by: "user" });
+   *
+   * @throws `TypeError` if `user` is given, but undefined or empty.
+   */
+  usage(options: UsageOptions = {}): Promise<UsageReport> {
+    return usage(this.shared, options);
+  }
+
+  /**
+   * Erase the usage of an account and of its users for good (`POST /accounts/erasures`). Its chats
+   * stay. Returns whether it had any.
+   */
+  eraseAccount(account: UserId): Promise<boolean> {
+    return eraseAccount(this.shared, account);
   }
 
   /**

@@ -1,5 +1,6 @@
 /** `Turn`, with which an app answers a question once, however often it is sent. */
 
+import { type Terms, termsOf } from "./accounts.js";
 import type { Message, ToolCall } from "./api.js";
 import { checkHasText, Chunks } from "./chunks.js";
 import { type Ending, reasonsIn } from "./endings.js";
@@ -10,7 +11,7 @@ import { checkOptions } from "./options.js";
 import { type Step, TurnCalls, type TurnContext, type WindowRead } from "./turn-calls.js";
 import type { Format, Window, WindowOptions } from "./window.js";
 
-export interface TurnOptions {
+export interface TurnOptions extends Terms {
   /** The name under which the question's sender speaks. The model and pages see it. */
   name?: string;
   /** The format that you will pass to `Turn.window`. It saves that request. */
@@ -94,13 +95,14 @@ export class Turn {
     const [turn, read] = [new Turn(node), format && { format }];
     const named = namedIn(given);
     const placed = "message" in named ? { replaces, if_busy: ifBusy } : {};
+    const terms = termsOf(options);
     const first = await node.begin(
-      { ...named, ...placed, name, regenerate },
+      { ...named, ...placed, ...terms, name, regenerate },
       { create: true, recall },
       read,
     );
     const question = "question" in named ? named.question : first.question_seq;
-    const step = turn.note(await node.wait(first, { question, regenerate }, read));
+    const step = turn.note(await node.wait(first, { question, regenerate, ...terms }, read));
     turn.early = { format, window: step.window };
     if (!step.token) turn.leaving = Promise.resolve();
     // The app may be waiting for a silent model, and only this worker has all that its user saw.

@@ -172,7 +172,7 @@ test("the chat with useChat, and its recipes", async () => {
   const [chatPage] = read("clients/typescript.md").split("## Without `useLiveChat`");
   const code = [
     ...examples(chatPage),
-    ...["nameChat", "questionsSince", "download"].map((name) => example(name, "using/chat.md")),
+    ...["nameChat", "download"].map((name) => example(name, "using/chat.md")),
     example("shareCopy", "using/users.md"),
   ];
   const app = await run(
@@ -198,7 +198,6 @@ test("the chat with useChat, and its recipes", async () => {
   await app.nameChat(chat);
   const { metadata } = await chat.info();
   assert.deepEqual([metadata.title, metadata.suggested_title], ["Mine", "An order"]);
-  assert.equal(await app.questionsSince("mia", new Date(0)), 1);
   const [question] = (await chat.page({ format: "ai-sdk", media: "reference" })).messages;
   const download = (headers = {}) =>
     app.download(chat, question.parts[1].url, new Request("http://page", { headers }));

@@ -1,7 +1,13 @@
 /** The only way to the store. `openChat` and `myChats` reach nothing but the current user's chats. */
 
 import "server-only";
-import { type Context, historyToolSet, Store, type Takeover } from "contextstore-client";
+import {
+  type Context,
+  historyToolSet,
+  type Limit,
+  Store,
+  type Takeover,
+} from "contextstore-client";
 import { type ChatRequest, openChat as openChatOf, respond } from "contextstore-client/ai-sdk";
 import { cookies } from "next/headers";
 import { ask, chooseModel, tools } from "./model";
@@ -22,6 +28,12 @@ export const closeStores = () => Promise.all(stores.map((each) => each.close()))
 
 /** How a page reads messages. */
 export const PAGE = { limit: 30 };
+
+/** Answers in a day of UTC. A new cookie is a new guest, so only the second limit bounds your bill. */
+const limits: Limit[] = [
+  { answers: Number(process.env.ANSWERS_PER_GUEST ?? 100), per: "day" },
+  { answers: Number(process.env.ANSWERS_OF_ALL_GUESTS ?? 2_000), per: "day", shared: true },
+];
 
 const recall = { scope: "user" };
 
@@ -62,6 +74,8 @@ export function answer(
   return respond(chat, request, ask, {
     tools: toolsOf(chat, data.remembers),
     safeTools: ["track", "search_history", "read_message"], // Never a refund.
+    account: "guests",
+    limits,
     data,
     waitUntil,
     messageMetadata({ part }) {
@@ -83,6 +97,6 @@ export async function myChats() {
     remember: (text: string, replaces: number[]) => store.remember(metadata, text, { replaces }),
     forget: (id: number) => store.forget(metadata, id),
     export: () => store.export({ metadata }),
-    erase: () => store.erase({ metadata }),
+    erase: () => store.erase({ metadata, keepUsage: true }), // The daily limit still holds.
   };
 }

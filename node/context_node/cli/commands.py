@@ -58,6 +58,8 @@ COMMANDS = (
     ),
     LazyCommand("erase", "privacy:erase_command", "Erase all contexts of a user for good."),
     LazyCommand("erase-message", "privacy:erase_message_command", "Erase one message for good."),
+    LazyCommand("erase-account", "accounts:erase_account_command", "Erase an account's usage."),
+    LazyCommand("usage", "accounts:usage_command", "Show what accounts and users have used."),
     LazyCommand("list", "reading:list_command", "List contexts, by their last message."),
     LazyCommand("search", "reading:search_command", "Find messages by their words."),
     LazyCommand("show", "reading:show_command", "Show the messages of a conversation."),

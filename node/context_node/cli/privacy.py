@@ -53,6 +53,9 @@ class Receipt:
 @node_options
 @click.option("--dry-run", is_flag=True, help="Only show what would be erased.")
 @click.option("--keep-forks", is_flag=True, help="Leave public forks that do not match public.")
+@click.option(
+    "--keep-usage", is_flag=True, help="Keep the user's usage, so that limits still hold."
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option("Print the receipt as JSON, with all ids.")
 @quiet_option
@@ -63,6 +66,7 @@ def erase_command(
     key: str | None,
     dry_run: bool,
     keep_forks: bool,
+    keep_usage: bool,
     yes: bool,
     as_json: bool,
     quiet: bool,
@@ -87,9 +91,9 @@ def erase_command(
         raise CannotStart(
             "There is no terminal to confirm in. Check with --dry-run, and add --yes."
         )
-    selector = {"prefix": prefix, "metadata": metadata} | (
-        {"keep_forks": True} if keep_forks else {}
-    )
+    selector: dict[str, Any] = {"prefix": prefix, "metadata": metadata}
+    selector |= {"keep_forks": True} if keep_forks else {}
+    selector |= {"keep_usage": True} if keep_usage else {}
     send = partial(_send, url, key, selector, quiet=quiet)
     receipt = Receipt(dry_run=True)
     # A dry run also finds the contexts to show before asking for confirmation.

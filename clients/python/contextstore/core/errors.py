@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
 
-from contextstore.core.responses import Appended
+from contextstore.core.responses import Appended, LimitStatus, parse_response
 
 
 class ContextStoreError(Exception):
@@ -38,6 +38,12 @@ class ContextStoreError(Exception):
         self.details: Mapping[str, Any] = details or {}
         self.request_id = request_id
         self.server_message = server_message
+
+    @property
+    def page_status(self) -> int | None:
+        """The HTTP status with which to send `message` to a page as plain text. None if the error
+        is not about its user's request, so that they must not read it."""
+        return self.status if self.status in (400, 404, 409, 413, 422) else None
 
 
 class InvalidRequest(ContextStoreError):
@@ -160,6 +166,20 @@ class StorageLimitExceeded(ContextStoreError):
     """
 
 
+class LimitReached(ContextStoreError):
+    """One of the call's `limits` is used up, so the question was not stored. It is not retried.
+    `message` is a sentence for the user."""
+
+    @property
+    def limits(self) -> list[LimitStatus]:
+        """Each of the call's limits, with what is used and what is left."""
+        return [parse_response(LimitStatus, limit) for limit in self.details.get("limits", ())]
+
+    @property
+    def page_status(self) -> int:
+        return 429  # A page takes 403 for the loss of its chat.
+
+
 class WindowNotRead(ContextStoreError):
     """`step` appended its messages, but could not read the new window. Call `window` instead of
     appending them again. The attribute `appended` has the result of the append."""
@@ -186,6 +206,7 @@ _BY_STATUS: dict[int, type[ContextStoreError]] = {
 
 _BY_CODE: dict[str, type[ContextStoreError]] = {
     "context_tombstoned": Deleted,
+    "limit_reached": LimitReached,
     "rate_limited": RateLimited,
     "storage_limit_exceeded": StorageLimitExceeded,
 }

@@ -88,12 +88,14 @@ def erasure(
     metadata: Mapping[str, Any] | None,
     dry_run: bool,
     keep_forks: bool,
+    keep_usage: bool,
 ) -> Steps[Receipt]:
     """Erase the contexts that match `metadata` and whose ids start with `store_prefix + prefix`.
     This may take several requests, whose results are combined into one `Receipt`."""
     check_selector(prefix, metadata)
     body = {"prefix": store_prefix + prefix, "metadata": dict(metadata or {}), "dry_run": dry_run}
     body |= {"keep_forks": True} if keep_forks else {}
+    body |= {"keep_usage": True} if keep_usage else {}
     parts: list[dict[str, Any]] = []
     while not parts or parts[-1]["next_cursor"]:
         sent = encode({**body, "cursor": parts[-1]["next_cursor"] if parts else None})

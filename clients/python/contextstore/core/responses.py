@@ -311,6 +311,21 @@ def parse_time(text: str) -> datetime:
     return datetime.fromisoformat(text)
 
 
+@dataclass(frozen=True)
+class LimitStatus:
+    """A limit, and how much of it is used."""
+
+    used: float
+    left: float
+    """It is never negative."""
+    since: str
+    """The start of its period, in RFC 3339."""
+    shared: bool = False
+    answers: int | None = None
+    tokens: int | None = None
+    cost: float | None = None
+
+
 def parse_response[A](kind: type[A], body: Mapping[str, Any]) -> A:
     """Build the dataclass `kind` from a response. Fields that this release does not know are
     ignored."""

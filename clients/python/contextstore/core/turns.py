@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
 
+from contextstore.core.accounts import TERMS
 from contextstore.core.chunks import check_has_text
 from contextstore.core.contexts import ContextCalls, MessageName, WindowRead, new_key
 from contextstore.core.drafts import Bill, Draft
@@ -171,7 +172,7 @@ class TurnCalls:
         if self.state == "waiting" and _is_posted_answer(body):
             self._early_decision = body, read, query
         # A worker that waits may begin the next turn, but it never retries one.
-        poll = {name: body[name] for name in _POLL_FIELDS if name in body}
+        poll = {name: body[name] for name in (*_POLL_FIELDS, *TERMS) if name in body}
         named = body.get("question", self.question_seq)
         self._repeat = {**poll, "question": named, "retry": False, "wait_s": WAIT_S}, read
         # A page that followed a dead writer's answer would only be told to try again.

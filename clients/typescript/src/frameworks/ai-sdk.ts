@@ -20,8 +20,16 @@ import {
   type UIMessageChunk,
   type UIMessageStreamOptions,
 } from "ai";
+import { TERMS, type Terms, termsOf } from "../accounts.js";
 import type { Context } from "../context.js";
-import { Conflict, ContextStoreError, Deleted, NotFound, TooLarge } from "../errors.js";
+import {
+  Conflict,
+  ContextStoreError,
+  Deleted,
+  LimitReached,
+  NotFound,
+  TooLarge,
+} from "../errors.js";
 import { AnswerError, failureOf } from "../failures.js";
 import { checkOptions } from "../options.js";
 import { type Step as TurnStep, TurnCalls } from "../turn-calls.js";
@@ -74,79 +82,81 @@ const VERDICT_WAIT_MS = 2_000;
 export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
   UIMessageStreamOptions<UIMessage>,
   "originalMessages"
-> & {
-  /**
-   * The user who asks. It does what `openChat` does with `create`, in the same request as the
-   * question. So a member may ask too. The response is 404 if the chat is deleted or somebody
-   * else's, or if you give undefined for a visitor who is not signed in.
-   */
-  owner?: UserId | null | undefined;
-  /** The name under which that user speaks. The model and pages see it. */
-  name?: string | undefined;
-  /** The metadata to store with a question. What the page has posted as metadata is dropped. */
-  metadata?: Record<string, unknown>;
-  /**
-   * Gets each message of a user before any model reads it, and throws `Rejected` to refuse it. Any
-   * other exception fails the answer.
-   */
-  guard?: Guard | undefined;
-  /**
-   * Texts for this answer only, the best first. Or a function that gets the question's text once it
-   * is stored, and returns them.
-   */
-  passages?: Passages;
-  /**
-   * Whether a tool's exception is only logged, and kept from the page and the model. By default it
-   * is, unless you give `onError`, or it is a `ToolError`.
-   */
-  redactToolErrors?: boolean | undefined;
-  /**
-   * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
-   * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For
-   * tools that write data parts, give a function of the writer.
-   */
-  tools?: TOOLS | ((writer: Writer) => TOOLS);
-  /**
-   * Gets a promise that resolves when the answer is stored, such as `after` of Next.js. Without it,
-   * a serverless host may end the function when the page is closed.
-   */
-  waitUntil?: (stored: Promise<unknown>) => void;
-  /**
-   * Whether to place a question after the `messages` that the browser sent, as assistant-ui needs
-   * for edits and branches. A tab that lacks the newest messages then starts a new branch.
-   */
-  branches?: boolean;
-  /** With `stop`, a new question stops the answer that is being written instead of waiting. */
-  ifBusy?: "wait" | "stop";
-  /**
-   * Whether the model reads a follow-up after its next tool call, and answers it too. Only `guard`
-   * gets that question, and your callback does not. By default it waits.
-   */
-  steer?: boolean;
-  /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
-  answerMs?: number;
-  /**
-   * The tools that do no harm if they run twice. Another worker takes an answer over only if each
-   * call of unknown outcome is one of these, or its tool has `readOnly`. The store needs an `app`.
-   */
-  safeTools?: readonly string[];
-  /**
-   * The tools whose result is the answer, as with `stopWhen: hasToolCall(…)`. An answer that ends
-   * after any other call has the ending `step_limit`, because its model has not read the result.
-   */
-  finalTools?: readonly string[];
-  /** JSON of a few kilobytes that a takeover gets, such as the thread in which a bot answers. */
-  data?: unknown;
-  /**
-   * Called in the worker that has ended the answer, so a bot can send it from here. It is not called
-   * for a repeated request, a pause or a handover. It may throw `Withdrawn`.
-   */
-  onAnswer?: (answer: Answer) => unknown;
-};
+> &
+  Terms & {
+    /**
+     * The user who asks. It does what `openChat` does with `create`, in the same request as the
+     * question. So a member may ask too. The response is 404 if the chat is deleted or somebody
+     * else's, or if you give undefined for a visitor who is not signed in.
+     */
+    owner?: UserId | null | undefined;
+    /** The name under which that user speaks. The model and pages see it. */
+    name?: string | undefined;
+    /** The metadata to store with a question. What the page has posted as metadata is dropped. */
+    metadata?: Record<string, unknown>;
+    /**
+     * Gets each message of a user before any model reads it, and throws `Rejected` to refuse it. Any
+     * other exception fails the answer.
+     */
+    guard?: Guard | undefined;
+    /**
+     * Texts for this answer only, the best first. Or a function that gets the question's text once it
+     * is stored, and returns them.
+     */
+    passages?: Passages;
+    /**
+     * Whether a tool's exception is only logged, and kept from the page and the model. By default it
+     * is, unless you give `onError`, or it is a `ToolError`.
+     */
+    redactToolErrors?: boolean | undefined;
+    /**
+     * The model's tools. They count against the budget, and their `toModelOutput` also applies to the
+     * results of earlier turns. Each asks the node before it runs, so that no call starts twice. For
+     * tools that write data parts, give a function of the writer.
+     */
+    tools?: TOOLS | ((writer: Writer) => TOOLS);
+    /**
+     * Gets a promise that resolves when the answer is stored, such as `after` of Next.js. Without it,
+     * a serverless host may end the function when the page is closed.
+     */
+    waitUntil?: (stored: Promise<unknown>) => void;
+    /**
+     * Whether to place a question after the `messages` that the browser sent, as assistant-ui needs
+     * for edits and branches. A tab that lacks the newest messages then starts a new branch.
+     */
+    branches?: boolean;
+    /** With `stop`, a new question stops the answer that is being written instead of waiting. */
+    ifBusy?: "wait" | "stop";
+    /**
+     * Whether the model reads a follow-up after its next tool call, and answers it too. Only `guard`
+     * gets that question, and your callback does not. By default it waits.
+     */
+    steer?: boolean;
+    /** The answer fails if a tool, or the next chunk, takes longer than this. By default 600,000. */
+    answerMs?: number;
+    /**
+     * The tools that do no harm if they run twice. Another worker takes an answer over only if each
+     * call of unknown outcome is one of these, or its tool has `readOnly`. The store needs an `app`.
+     */
+    safeTools?: readonly string[];
+    /**
+     * The tools whose result is the answer, as with `stopWhen: hasToolCall(…)`. An answer that ends
+     * after any other call has the ending `step_limit`, because its model has not read the result.
+     */
+    finalTools?: readonly string[];
+    /** JSON of a few kilobytes that a takeover gets, such as the thread in which a bot answers. */
+    data?: unknown;
+    /**
+     * Called in the worker that has ended the answer, so a bot can send it from here. It is not called
+     * for a repeated request, a pause or a handover. It may throw `Withdrawn`.
+     */
+    onAnswer?: (answer: Answer) => unknown;
+  };
 
 const OWN_OPTIONS = [
   "owner",
   "name",
+  ...TERMS,
   "metadata",
   "guard",
   "passages",
@@ -201,7 +211,7 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  *
  * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
  * question that is hidden or somebody else's, or whose id has other words already, 413 for one that
- * is too large, and 503 after `Store.close`.
+ * is too large, 429 if one of `limits` is used up, and 503 after `Store.close`.
  *
  * @param chat - A handle of `openChat`. With any other, give the option `owner`, or check yourself
  *   who may use it.
@@ -273,6 +283,7 @@ async function start<TOOLS extends ToolSet>(
     passages: options.passages && true,
     searches: typeof options.passages === "function" || undefined,
     guard: options.guard === undefined ? undefined : true,
+    ...termsOf(options),
     recovery: recoveryOf(context, takeover, options),
   };
   const named = takeover
@@ -589,6 +600,8 @@ function refusalOf(error: unknown): Response | undefined {
   const { message, details, status } = error;
   if (error.code === "context_not_found") return noSuchChat();
   if (error instanceof Conflict) return new Response(message, { status: 409 });
+  // A page takes the node's 403 for the loss of its chat.
+  if (error instanceof LimitReached) return new Response(message, { status: 429 });
   if (details.field === "recovery") return undefined; // The app has given too much `data`.
   if (error instanceof TooLarge) return new Response(message, { status: 413 });
   const isAboutMessage = details.sha256 || /^(request|message)\b/.test(details.field ?? "");

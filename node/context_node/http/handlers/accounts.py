@@ -58,7 +58,7 @@ async def erase_account(call: Call, body: AccountErasureBody) -> AccountErasureR
     Its chats stay. A retry is safe. The API key needs the scopes `read` and `write`.
     """
     auth.require(call.identity, Permission.READ, "The erasure of an account")
-    erased = Erased(_prefix(call, body.prefix), account=str(body.account))
+    erased = Erased(_prefix(call, body), account=str(body.account))
     call.request[DETAILS].subject = erased.subject
     had_usage = await call.service.account_sums.erase(erased, call.actor())
     return AccountErasureResponse(call.request[REQUEST_ID], had_usage)
@@ -76,9 +76,12 @@ async def terms_of(call: Call, context_id: str, body: TurnBody) -> Terms | None:
     return Terms(call.payer(context_id).prefix, account, body.limits, prices)
 
 
-def _prefix(call: Call, given: str) -> str:
-    auth.check_context(call.identity, given or call.identity.prefix)
-    return given or call.identity.prefix
+def _prefix(call: Call, body: AccountUsageBody | AccountErasureBody) -> str:
+    if body.prefix and body.context_prefix:
+        raise InvalidRequest("Give either prefix or context_prefix.", field="context_prefix")
+    given = body.prefix or body.context_prefix or call.identity.prefix
+    auth.check_context(call.identity, given)
+    return call.payer(given).prefix if body.context_prefix else given
 
 
 def _scope(call: Call, body: AccountUsageBody) -> Scope:
@@ -93,7 +96,7 @@ def _scope(call: Call, body: AccountUsageBody) -> Scope:
             end += 1
     account = None if body.account is UNSET else str(body.account)
     user = None if body.user is UNSET else str(body.user)
-    return Scope(_prefix(call, body.prefix), account, user, quarter_of(body.since), end)
+    return Scope(_prefix(call, body), account, user, quarter_of(body.since), end)
 
 
 def _rank(row: Sum) -> tuple[float, int, int, str, str]:

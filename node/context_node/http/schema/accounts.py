@@ -35,6 +35,8 @@ class AccountUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The limits of which to say what is left, as a question of `user` in `account` would find."""
     prefix: Prefix = ""
     """The tenant. By default it is that of the API key."""
+    context_prefix: Prefix = ""
+    """In place of `prefix`: how the ids of your contexts begin. The node finds their tenant."""
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -77,6 +79,8 @@ class AccountErasureBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     account: AccountName
     prefix: Prefix = ""
     """The tenant. By default it is that of the API key."""
+    context_prefix: Prefix = ""
+    """In place of `prefix`: how the ids of your contexts begin. The node finds their tenant."""
 
 
 class AccountErasureResponse(msgspec.Struct, frozen=True):
