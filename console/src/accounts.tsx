@@ -30,10 +30,10 @@ function boundsOf(period: string) {
 const readReport = (body: object) =>
   call<Report>("POST", "/accounts/usage", { body: { limit: ROWS_MAX, ...body } });
 
-/** Whether an app has named an account or limits since the start of last month. */
-async function hasAccounts(): Promise<boolean> {
+/** Whether the accounts have any usage that this body selects. */
+export async function hasUsage(body: object): Promise<boolean> {
   try {
-    const { total } = await readReport({ since: boundsOf("Last month").since });
+    const { total } = await readReport(body);
     return total.answers + total.tokens > 0;
   } catch (error) {
     // A cluster has no accounts until its upgrade is finalized.
@@ -46,7 +46,7 @@ export function Accounts() {
   const [period, setPeriod] = useState("This month");
   const [isUsed, setUsed] = useState(false);
   const read = async () => {
-    if (!isUsed && !(await hasAccounts())) return undefined;
+    if (!isUsed && !(await hasUsage({ since: boundsOf("Last month").since }))) return undefined;
     setUsed(true);
     const bounds = boundsOf(period);
     return Promise.all(["account", "user"].map((by) => readReport({ ...bounds, by })));

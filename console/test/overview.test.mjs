@@ -97,6 +97,15 @@ test("the overview lists the heaviest accounts and users, with their names as te
 
   await page.getByLabel("Month or day").selectOption("Last month");
   await page.getByText("No answers in this period.").waitFor();
+
+  await node.call("POST", "/erasures", { metadata: { user: "bob" }, keep_usage: true });
+  await page.getByRole("link", { name: "Privacy" }).click();
+  await page.getByLabel("Its value").fill("bob");
+  await page.getByRole("button", { name: "Find" }).click();
+  await page.getByRole("button", { name: "Erase the user's usage" }).click();
+  await page.getByRole("button", { name: "Download the receipt" }).waitFor();
+  const left = await node.call("POST", "/accounts/usage", { since: new Date(0), user: "bob" });
+  assert.equal(left.total.answers, 0);
   assert.deepEqual(page.problems, []);
 });
 

@@ -4,9 +4,13 @@ import csv
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 
+from context_node.cli import privacy
+from context_node.cli.commands import main
 from contextstore import Store
 from support.machine.manual import block_with
 from support.nodes.processes import RunningNode, run_command, running_node
@@ -86,7 +90,9 @@ def test_a_wrong_option_is_named(node: RunningNode, arguments: tuple[str, ...]) 
     assert result.returncode == 2 and arguments[0] in result.stderr.decode()
 
 
-def test_usage_stays_until_its_user_or_its_account_is_erased(node: RunningNode) -> None:
+def test_usage_stays_until_its_user_or_its_account_is_erased(
+    node: RunningNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def answers(*selector: str) -> int:
         report = json.loads(output(node, "usage", "--account", "gone", "--json", *selector))
         return int(report["total"]["answers"])
@@ -94,7 +100,10 @@ def test_usage_stays_until_its_user_or_its_account_is_erased(node: RunningNode) 
     answer(node, "gone", "cy", 5)
     output(node, "erase", "--where", "user=cy", "--yes", "--keep-usage")
     assert answers("--user", "cy") == 1
-    output(node, "erase", "--where", "user=cy", "--yes")
+    terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
+    monkeypatch.setattr(privacy, "sys", terminal)
+    words = "erase", "--where", "user=cy", "--url", node.url
+    assert "the user's usage" in CliRunner().invoke(main, words, input="y\n").output
     assert (answers("--user", "cy"), answers()) == (0, 1)
     assert output(node, "erase-account", "gone", "--yes") == "Erased the usage of gone.\n"
     assert answers() == 0

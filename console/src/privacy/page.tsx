@@ -2,6 +2,7 @@
 
 import { useContext, useState } from "preact/hooks";
 
+import { hasUsage } from "../accounts.tsx";
 import { call, send } from "../api.ts";
 import { useAction } from "../dialog.tsx";
 import { save } from "../downloads.ts";
@@ -29,6 +30,8 @@ interface Receipt {
   kept_profiles: string[];
   /** The conversations of others in which the user was a member. */
   shared?: string[];
+  /** After a dry run: whether the user's usage is all that is left of them. */
+  has_only_usage?: boolean;
   advice?: string;
   next_cursor?: string | null;
 }
@@ -89,6 +92,17 @@ export function PrivacyPage() {
             onClick={audited(() => erase(receipt.selector, false, setReceipt))}
           >
             Erase {count(receipt.contexts, "conversation")} for good
+          </button>
+        </footer>
+      )}
+      {receipt?.has_only_usage && (
+        <footer>
+          <button
+            class="danger"
+            disabled={isBusy}
+            onClick={audited(() => erase(receipt.selector, false, setReceipt))}
+          >
+            Erase the user's usage for good
           </button>
         </footer>
       )}
@@ -161,7 +175,12 @@ async function erase(selector: Selector, dry_run: boolean, onProgress: (sum: Rec
     };
     onProgress(sum);
   } while (sum.next_cursor);
+  const { user } = selector.metadata;
   if (!dry_run) announceChange();
+  else if (user && !sum.contexts && !sum.shared) {
+    const body = { since: new Date(0), user, context_prefix: selector.prefix };
+    onProgress({ ...sum, has_only_usage: await hasUsage(body) });
+  }
 }
 
 async function download({ prefix, metadata }: Selector) {

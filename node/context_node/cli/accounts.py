@@ -115,7 +115,7 @@ async def usage_command(client: AsyncStore, as_csv: bool, as_json: bool, **optio
     source = click.get_current_context().get_parameter_source("limit")
     if as_csv and source is click.core.ParameterSource.DEFAULT:
         options["limit"] = ROWS_MAX  # An invoice must not miss anybody.
-    by = options["by"] or ("user" if options["account"] else "account")
+    by: Grouping = options["by"] or ("user" if options["account"] else "account")
     report = report_of(await client.request("POST", "/v1/accounts/usage", _body(by, options)))
 
     if as_json:

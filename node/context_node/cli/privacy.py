@@ -21,7 +21,7 @@ from context_node.cli.remote.options import (
 )
 from context_node.cli.remote.progress import ProgressBar
 from context_node.server.exits import CannotStart, WorkFailed
-from contextstore import AsyncStore, Unavailable
+from contextstore import AsyncStore, InvalidRequest, Unavailable
 
 IDS_SHOWN_MAX = 20
 
@@ -99,10 +99,14 @@ def erase_command(
     # A dry run also finds the contexts to show before asking for confirmation.
     if dry_run or not yes:
         interruptible("Stopped. Nothing was erased.")(send)(receipt, None)
-    if not dry_run and (yes or receipt.contexts or receipt.shared):
+    # The usage of a user may be all that is left of them.
+    may_have_usage = "user" in metadata and not (keep_usage or dry_run or yes)
+    has_usage = may_have_usage and interruptible()(_has_usage)(url, key, prefix, metadata["user"])
+    if not dry_run and (yes or receipt.contexts or receipt.shared or has_usage):
         if not yes:
             _show_ids(receipt, err=True)
-            click.confirm(f"Erase {receipt} for good?", abort=True, err=True)
+            usage = ", and the user's usage," if has_usage else ""
+            click.confirm(f"Erase {receipt}{usage} for good?", abort=True, err=True)
         total, receipt = receipt.contexts or None, Receipt(dry_run=False)
         resumable(send)(receipt, total)
     if as_json:
@@ -119,6 +123,16 @@ def erase_command(
         if not receipt.dry_run:
             raise WorkFailed(problem)
         click.echo(problem, err=True)
+
+
+async def _has_usage(url: str, key: str | None, prefix: str, user: str) -> bool:
+    body = {"since": "1970-01-01T00:00:00Z", "user": user, "context_prefix": prefix}
+    async with connected(url, key) as client:
+        try:
+            total = (await client.request("POST", "/v1/accounts/usage", body))["total"]
+        except InvalidRequest:  # A cluster has no accounts until its upgrade is finalized.
+            return False
+    return bool(total["answers"] or total["tokens"])
 
 
 async def _send(

@@ -120,7 +120,7 @@ def start_of(
     if (per is None) == (since is None):
         raise ValueError('Give either per, such as per="day", or since.')
     if since is not None:
-        if not isinstance(since, datetime) or since.utcoffset() is None:
+        if not _is_aware(since):
             raise ValueError("since takes a datetime with a time zone.")
         return since.astimezone(UTC)
     local = (now or datetime.now(UTC)).astimezone(_zone(time_zone))
@@ -172,7 +172,7 @@ def period_fields(
     per: Period | None, since: datetime | None, until: datetime | None, time_zone: str | tzinfo
 ) -> JsonObject:
     """Return the period of a report. By default it is this month."""
-    if until is not None and (not isinstance(until, datetime) or until.utcoffset() is None):
+    if until is not None and not _is_aware(until):
         raise ValueError("until takes a datetime with a time zone.")
     start = start_of(per or (None if since else "month"), since, time_zone)
     return {"since": start.isoformat(), "until": until and until.astimezone(UTC).isoformat()}
@@ -190,6 +190,10 @@ def _account_id(account: AccountId) -> str | int:
         return user_id(account)
     except TypeError:
         raise TypeError(f"An account is a text, an integer or a UUID, not {account!r}.") from None
+
+
+def _is_aware(time: object) -> bool:
+    return isinstance(time, datetime) and time.utcoffset() is not None
 
 
 def _zone(time_zone: str | tzinfo) -> tzinfo:
