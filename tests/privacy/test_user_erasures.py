@@ -11,8 +11,9 @@ from context_node.cli import privacy as erase_command
 from context_node.cli.backup import creation
 from context_node.cli.commands import main
 from context_node.http.handlers import appends
-from context_node.service.privacy import selections
+from context_node.service.privacy import member_erasures, selections
 from context_node.service.transfer import backups
+from contextstore import AsyncStore
 from support.api.fork_calls import holders
 from support.api.turn_calls import Talk
 from support.archive.archived_nodes import ARCHIVE, archiving
@@ -93,6 +94,7 @@ async def test_forks_that_are_made_meanwhile_are_erased_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: str, page_size: int
 ) -> None:
     monkeypatch.setattr(selections, "PAGE_CONTEXTS", page_size)
+    monkeypatch.setattr(member_erasures, "PAGE_CHATS", page_size)
     async with served(tmp_path) as one:
         ids = [(await team_chat(one, f"chat-{number}")).id for number in range(4)]
         for id in ids:
@@ -109,6 +111,31 @@ async def test_forks_that_are_made_meanwhile_are_erased_too(
             receipt = await one.ask("POST", "/erasures", BOB | {"cursor": cursor})
         await forking
         assert receipt["complete"] and await holders(one) == set()
+        assert "bob" not in str(await one.ask("GET", "/contexts?limit=1000"))
+
+
+async def test_a_member_of_many_chats_is_erased_in_pages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(member_erasures, "PAGE_CHATS", 2)
+    async with served(tmp_path) as one, AsyncStore(one.url) as store:
+        await team_chat(one)
+        forks = [await one.fork("chat") for _ in range(4)]
+        receipt = await store.erase(**BOB)
+        assert receipt.complete and len(receipt.request_ids) == 3
+        assert receipt.shared == sorted(["chat", *forks]) and await holders(one) == set()
+
+
+async def test_what_a_member_has_appended_in_any_role_is_erased(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        chat = await team_chat(one)
+        await chat.talk("Anns", "Hers.")
+        for role in "system", "assistant":
+            await chat.call(
+                "POST", "/messages?user=bob", message={"role": role, "content": "swordfish"}
+            )
+        await one.ask("POST", "/erasures", BOB)
+        assert await holders(one) == set() and await chat.seqs_with("Hers")
 
 
 async def test_a_member_who_is_erased_in_a_deleted_chat_stays_out(move: Move) -> None:

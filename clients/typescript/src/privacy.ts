@@ -63,6 +63,7 @@ export async function erase(
   const sum = { dry_run, contexts: 0, messages: 0, ids: [] as string[] };
   const request_ids: string[] = [];
   const kept = new Set<string>();
+  const joined = new Set<string>();
   // The id of a profile may lack the store's prefix.
   const own = (id: string) => (id.startsWith(shared.prefix) ? id.slice(shared.prefix.length) : id);
   let part: ErasureResponse | undefined;
@@ -74,6 +75,7 @@ export async function erase(
     for (const name of ["contexts", "messages"] as const) sum[name] += part[name];
     for (const id of part.ids) sum.ids.push(own(id));
     for (const id of part.kept_profiles) kept.add(own(id));
+    for (const id of part.shared ?? []) joined.add(own(id));
     request_ids.push(part.request_id);
   } while (part.next_cursor);
   sum.ids.sort();
@@ -81,7 +83,7 @@ export async function erase(
     ...sum,
     request_ids,
     kept_profiles: [...kept].sort(),
-    shared: part.shared?.map(own) ?? [],
+    shared: [...joined].sort(),
     complete: part.complete,
     advice: part.advice ?? "",
   };

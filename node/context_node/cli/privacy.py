@@ -173,7 +173,7 @@ async def _run(
         receipt.ids += part["ids"]
         receipt.request_ids.append(part["request_id"])
         receipt.kept_profiles = sorted({*receipt.kept_profiles, *part["kept_profiles"]})
-        receipt.shared += part.get("shared", ())
+        receipt.shared = sorted({*receipt.shared, *part.get("shared", ())})
         receipt.advice = part.get("advice", "")
         receipt.complete, cursor = part["complete"], part["next_cursor"]
         progress.reached(receipt.contexts, f"{receipt.contexts:,} contexts")

@@ -103,7 +103,8 @@ def erasure(
     contexts, messages = (sum(part[name] for part in parts) for name in ("contexts", "messages"))
     ids = sorted(one.removeprefix(store_prefix) for part in parts for one in part["ids"])
     kept = {one.removeprefix(store_prefix) for part in parts for one in part["kept_profiles"]}
-    shared = [one.removeprefix(store_prefix) for one in parts[-1].get("shared", ())]
+    joined = {id.removeprefix(store_prefix) for part in parts for id in part.get("shared", ())}
+    shared = sorted(joined)
     request_ids = [part["request_id"] for part in parts]
     complete, advice = parts[-1]["complete"], parts[-1].get("advice", "")
     return Receipt(

@@ -28,6 +28,7 @@ from context_node.http.schema.responses import (
     exported_fields,
 )
 from context_node.service.privacy.audit import AuditPosition
+from context_node.service.privacy.member_erasures import MemberPage
 from context_node.service.privacy.selections import FIRST_PAGE, PageStart
 from context_node.service.privacy.selectors import Selector
 from context_node.service.privacy.user_usage import selected_usage
@@ -71,8 +72,9 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     user's exchanges in the chats of others, as far as those match the rest of the selector. So
     is the user's usage in accounts, unless `keep_usage` is set.
 
-    One request erases about 1,000 contexts. If the status is 202, repeat the request with the
-    returned cursor. A retry is safe. The API key needs the scopes `read` and `write`.
+    One request erases about 1,000 contexts, or a member from about 50. If the status is 202, repeat
+    the request with the returned cursor. A retry is safe. The API key needs the scopes `read` and
+    `write`.
     """
     auth.require(call.identity, Scope.READ, "An erasure by prefix or metadata")
     details = call.request[DETAILS]
@@ -91,9 +93,12 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         page = await call.service.selections.select(selector, start)
     else:
         page = await call.service.selections.erase(selector, start, call.actor("selector"), closed)
-    shared, threads = list[str](), list[str]()
+    as_member = MemberPage()
     if page.next is None:
-        shared, threads = await _erase_as_member(call, selector, body.dry_run)
+        as_member = await _erase_as_member(call, selector, body.dry_run)
+    shared, threads = as_member.chats, as_member.threads
+    if as_member.has_more:  # The next page begins after the last shard.
+        page.next = PageStart(call.service.shard_map().shards, "", start.has_kept_profiles)
     if page.next is None and not (body.dry_run or body.keep_usage):
         await _erase_usage(call, selector)  # Last, because a running answer would add to it.
     if closed is not None:  # This includes the tasks that a failed attempt has left.
@@ -125,12 +130,10 @@ async def _erase_usage(call: Call, selector: Selector) -> None:
         await service.account_sums.erase(users, call.actor("selector"))
 
 
-async def _erase_as_member(
-    call: Call, selector: Selector, is_dry_run: bool
-) -> tuple[list[str], list[str]]:
+async def _erase_as_member(call: Call, selector: Selector, is_dry_run: bool) -> MemberPage:
     members, renew = call.service.member_erasures, call.environment.renew_deadline
     if is_dry_run:
-        return await members.chats_of(selector), []
+        return MemberPage(await members.chats_of(selector))
     return await members.erase(selector, call.actor("selector"), renew)
 
 

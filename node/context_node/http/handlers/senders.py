@@ -26,7 +26,11 @@ async def as_user(call: Call, context_id: str, append: Append) -> Append:
     if append.replaces is not None:
         await require_own(call, context_id, append.replaces)
     user = sender_id(call)
-    messages = [senders.signed(at, user) if at.role == "user" else at for at in append.messages]
+    # A member's erasure takes all that they have appended, in whatever role.
+    messages = [
+        senders.signed(message, user) if user or message.role == "user" else message
+        for message in append.messages
+    ]
     # Otherwise a user could erase any message, by erasing one of their own that claims to copy it.
     messages = [without_records(each) for each in messages]
     # The check has found the context. If it is gone by now, it must stay so.

@@ -97,6 +97,12 @@ class Descendants:
         reach.forks = await self._search(source, prefix, [source.id], reach)
         return reach
 
+    async def cancel_forks(self, source_ids: Collection[str]) -> None:
+        """Make the unfinished forks of these contexts start over. Raises `OutcomeUnknown`."""
+        reach = Reach()
+        await self._in_shards(partial(self.files.cancel_forks, source_ids=[*source_ids]), reach)
+        reach.require_complete()
+
     async def for_each_own(
         self, context_id: str, prefix: str, action: Callable[[Descendant], Awaitable[object]]
     ) -> Reach:

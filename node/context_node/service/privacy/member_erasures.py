@@ -1,8 +1,8 @@
 """Erases what a user has said in the chats of others, and the answers to it."""
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Callable, Container, Iterator, Mapping
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -22,12 +22,26 @@ from context_node.state.api.errors import (
 )
 from context_node.state.api.marks import STEP_OF
 from context_node.state.api.requests import ListContexts
+from context_node.state.api.views import ContextView
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.members import MEMBER, MEMBERS_LEVEL
 from context_node.storage.errors import StorageError
 
 BATCH_MESSAGES_MAX, BATCH_BYTES_MAX = 1_000, 4 << 20
 """The most messages that one log entry erases, and their size. Other requests wait meanwhile."""
+
+PAGE_CHATS = 50
+"""After this many chats, a request ends with a cursor, so that its client does not time out."""
+
+
+@dataclass(slots=True)
+class MemberPage:
+    """What one request has erased of a member."""
+
+    chats: list[str] = field(default_factory=list)
+    threads: list[str] = field(default_factory=list)
+    """The chats whose LangGraph checkpoints may keep some text."""
+    has_more: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,37 +58,69 @@ class MemberErasures:
     async def chats_of(self, selector: Selector) -> list[str]:
         """Return the chats of others of which the selector's user is or was a member, and their
         forks. There are none if it names no user."""
-        found = []
-        for value in ("true", "false") if selector.user else ():
-            wanted = {**selector.other_fields, MEMBER + selector.user: value}
-            request = ListContexts(selector.prefix, "any", wanted, limit=1_000)
-            async for view in self.lists.all_contexts(request):
-                found += [view.id] if selector.narrows_to(view.metadata) else []
-        return sorted(set(found))
+        return sorted({view.id async for view in self._marked(selector, limit=1_000)})
 
     async def erase(
         self, selector: Selector, actor: Actor, on_progress: Callable[[], None]
-    ) -> tuple[list[str], list[str]]:
-        """Erase a member from `chats_of`, and from the forks of those, whoever owns them. Returns
-        the ids of these chats, and of those whose LangGraph checkpoints may keep some text. Raises
-        `OutcomeUnknown` after trying all, if one fails."""
-        user, erased = selector.user, dict[str, set[int]]()
-        pending = await self.chats_of(selector)
-        seen, failures = set(pending), list[Failure]()
-        for context_id in pending:
+    ) -> MemberPage:
+        """Erase a member from some of `chats_of`, whoever owns them. A chat that is done no longer
+        names the member, so the next call needs no position, and finds the forks that were made
+        meanwhile. Raises `OutcomeUnknown` after trying a page, if one of its chats fails."""
+        page, done = MemberPage(), set[str]()
+        while views := await self._next_chats(selector, done):
+            # Before the upgrade is finalized, a deleted chat would be found again and again. And
+            # only the last response has advice about threads.
+            is_full = len(done) >= PAGE_CHATS and not page.threads
+            if is_full and await self.memberships.feature_level.has(MEMBERS_LEVEL):
+                page.has_more = True
+                break
+            erased = await self._erase_texts(views, selector, actor, on_progress)
+            page.threads += await self.threads.erase_in_threads(erased, actor, on_progress)
+            # The member's id leaves last, so that a retry finds the chats by it.
+            for context_id in erased:
+                with suppress(ContextNotFound):
+                    await self.memberships.forget(context_id, selector.user, actor)
+                on_progress()
+            await self.descendants.cancel_forks(erased)
+            done.update(erased)
+        page.chats = sorted(done)
+        return page
+
+    async def _marked(self, selector: Selector, limit: int) -> AsyncGenerator[ContextView]:
+        # A member who leaves meanwhile moves from the first list to the second.
+        for value in ("true", "false") if selector.user else ():
+            wanted = {**selector.other_fields, MEMBER + selector.user: value}
+            request = ListContexts(selector.prefix, "any", wanted, limit=limit)
+            async for view in self.lists.all_contexts(request):
+                if selector.narrows_to(view.metadata):
+                    yield view
+
+    async def _next_chats(self, selector: Selector, done: Container[str]) -> list[ContextView]:
+        found: dict[str, ContextView] = {}
+        async with aclosing(self._marked(selector, PAGE_CHATS)) as views:
+            async for view in views:
+                if view.id not in done:
+                    found[view.id] = view
+                if len(found) == PAGE_CHATS:
+                    break
+        return [*found.values()]
+
+    async def _erase_texts(
+        self,
+        views: list[ContextView],
+        selector: Selector,
+        actor: Actor,
+        on_progress: Callable[[], None],
+    ) -> dict[str, set[int]]:
+        """Return the erased seqs of each of these chats, and of their unmarked forks."""
+        erased, failures = dict[str, set[int]](), list[Failure]()
+        for view in views:
             try:
-                erased[context_id] = await self._erase_exchanges(
-                    context_id, user, actor, on_progress
-                )
-                # This also finds a fork that was made meanwhile, or that 0.6 has left unmarked.
-                reach = await self.descendants.find(context_id, selector.prefix)
-                for fork in reach.forks:
-                    if fork.id not in seen and await self._has_user(fork.id, selector):
-                        pending.append(fork.id)
-                    seen.add(fork.id)
-                reach.require_complete()
-            except ContextNotFound:
-                pass
+                for context_id in [view.id, *await self._unmarked_forks(view, selector)]:
+                    seqs = await self._erase_exchanges(
+                        context_id, selector.user, actor, on_progress
+                    )
+                    erased.setdefault(context_id, set()).update(seqs)
             except (ApiError, StorageError) as error:
                 failures.append(error)
             on_progress()
@@ -83,13 +129,18 @@ class MemberErasures:
                 "The erasure has not reached all chats that the user has joined; send it again.",
                 retry_after_s=1,
             ) from failures[0]
-        threads = await self.threads.erase_in_threads(erased, actor, on_progress)
-        # The member's id leaves last, so that a retry finds the chats by it.
-        for context_id in pending:
+        return erased
+
+    async def _unmarked_forks(self, view: ContextView, selector: Selector) -> list[str]:
+        """Return the forks that have a member's messages without naming the member. Only release
+        0.6 has made such forks, so a fork with an ancestry has none of its own."""
+        found = list[str]()
+        if view.ancestry is None or not view.ancestry.ancestors:
             with suppress(ContextNotFound):
-                await self.memberships.forget(context_id, user, actor)
-            on_progress()
-        return sorted(pending), threads
+                reach = await self.descendants.find(view.id, selector.prefix)
+                reach.require_complete()
+                found += [fork.id for fork in reach.forks if await self._hides(fork.id, selector)]
+        return found
 
     async def said_by(self, context_id: str, user: str, questions: set[str]) -> dict[int, int]:
         """Return the size of each of the user's messages and of the answers to them, by seq. Adds
@@ -105,12 +156,11 @@ class MemberErasures:
                     sizes[seq] = len(line)
         return sizes
 
-    async def _has_user(self, fork_id: str, selector: Selector) -> bool:
+    async def _hides(self, fork_id: str, selector: Selector) -> bool:
         with suppress(ContextNotFound):
             metadata = (await self.reads.get_context(fork_id)).metadata
-            if selector.narrows_to(metadata):
-                is_named = MEMBER + selector.user in metadata
-                return is_named or bool(await self.said_by(fork_id, selector.user, set()))
+            if selector.narrows_to(metadata) and MEMBER + selector.user not in metadata:
+                return bool(await self.said_by(fork_id, selector.user, set()))
         return False
 
     async def _erase_exchanges(
