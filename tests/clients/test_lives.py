@@ -93,6 +93,41 @@ def test_late_work_does_not_reach_the_next_chat(store: Store, chat: Context, way
     check()
 
 
+@pytest.mark.parametrize("beginning", ["question", "turn", "own purge"])
+def test_whatever_follows_a_question_stays_in_its_chat(
+    store: Store, chat: Context, beginning: str
+) -> None:
+    if beginning == "question":
+        chat.append(asked("Ann's"))
+    elif beginning == "turn":
+        say(chat, asked("Ann's"), owner="ann")
+    else:
+        chat.step("openai", asked("Ann's"))
+        chat.delete(purge=True)
+    check = pass_to_bob(store, chat)
+
+    for late in (
+        lambda: chat.append(ANSWER),
+        lambda: chat.compact({"role": "user", "content": "About Ann."}, through_seq=2),
+        lambda: chat.withdraw(2, "No."),
+        lambda: chat.patch_message_metadata(2, {"rating": 1}),
+        lambda: chat.run_history_tool("remember", {"text": "Is called Ann."}),
+    ):
+        with pytest.raises(NotFound):
+            late()
+    assert "Bob" not in chat.run_history_tool("search_history", {"query": "Bob's"})
+    assert "Bob" not in chat.run_history_tool("read_message", {"seq": 1})
+    check()
+
+
+def test_a_bot_greets_after_its_own_purge(chat: Context) -> None:
+    say(chat, asked("q"))
+    chat.delete(purge=True)
+
+    assert chat.append(ANSWER).seq == 1
+    assert chat.withdraw(1, "No.") == [1]
+
+
 @pytest.mark.parametrize("is_checked", [False, True])
 def test_a_turn_stays_in_its_chat(store: Store, chat: Context, is_checked: bool) -> None:
     anns = store.context(chat.id, instructions="Ann's.")

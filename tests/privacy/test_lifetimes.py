@@ -167,6 +167,15 @@ async def test_a_call_does_not_fall_back_to_a_shorter_policy(tmp_path: Path) -> 
         assert await days_left(talk) == 30
 
 
+async def test_a_call_without_a_retention_leaves_forever_in_place(tmp_path: Path) -> None:
+    async with team(tmp_path) as talk:
+        await talk.call("PUT", "", retention="forever")
+
+        await call(talk, "read", "ann", settings={"retention": None})
+
+        assert (await talk.call("GET", ""))["retention"] == "forever"
+
+
 async def test_a_call_shortens_what_a_call_has_set(tmp_path: Path) -> None:
     async with team(tmp_path) as talk:
         await talk.one.ask("PUT", "/contexts/opened?if_missing=true&user=ann", {"retention": "30d"})

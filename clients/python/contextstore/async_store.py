@@ -1303,7 +1303,9 @@ class AsyncContext:
         common = self._store._shared
         search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
         profile = self._store._profile(self.id)
-        history = history_tools.History(self._calls, search, profile, common.prefix, self.id)
+        history = history_tools.History(
+            self._calls.for_answer(), search, profile, common.prefix, self.id
+        )
         return await self._store._run(history_tools.run(history, name, input, chars_max))
 
     async def message(self, name: MessageName, *, media: Media = "inline") -> Message:

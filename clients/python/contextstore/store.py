@@ -1287,7 +1287,9 @@ class Context:
         common = self._store._shared
         search = partial(searches.in_context, common.exchange, common.prefix, self._calls.path)
         profile = self._store._profile(self.id)
-        history = history_tools.History(self._calls, search, profile, common.prefix, self.id)
+        history = history_tools.History(
+            self._calls.for_answer(), search, profile, common.prefix, self.id
+        )
         return self._store._run(history_tools.run(history, name, input, chars_max))
 
     def message(self, name: MessageName, *, media: Media = "inline") -> Message:

@@ -179,9 +179,16 @@ export class Context {
   /**
    * @internal Shared with the copies that turns use. `hasExisted` says that this object has returned
    * a window or appended, so that a missing chat was erased. An answer or a summary goes only to the
-   * incarnation `askedIn`, that of the last window, and a title to the one `described`.
+   * incarnation `askedIn`, that of the last question or window, and a title to the one `described`.
+   * `awaitsAnswer` says that nothing was appended since a window was read outside a turn.
    */
-  seen: { hasExisted?: boolean; askedIn?: string; described?: string; hash?: string } = {};
+  seen: {
+    hasExisted?: boolean;
+    awaitsAnswer?: boolean;
+    askedIn?: string;
+    described?: string;
+    hash?: string;
+  } = {};
   /** @internal The context that all requests are for. After its purge, anybody may take its id. */
   incarnation: string | undefined;
   private withinMs: number | undefined;
@@ -262,10 +269,18 @@ export class Context {
     return { ...step, window: whole && this.warned(toWindow(wanted.format, whole)) };
   }
 
+  /** @internal A copy for work that belongs to this handle's last question or window. */
+  forAnswer(): Context {
+    const incarnation = this.incarnation ?? this.seen.askedIn;
+    return Object.assign(Object.create(this), { incarnation });
+  }
+
   /** Keep a turn's copy of a handle in the context where the turn has begun. */
   private bind(response: Received): Received {
     this.incarnation ??= incarnationOf(response);
-    this.seen.askedIn &&= incarnationOf(response) ?? this.seen.askedIn;
+    this.seen.askedIn = incarnationOf(response) ?? this.seen.askedIn;
+    this.seen.hasExisted = true;
+    this.seen.awaitsAnswer = false; // The turn is bound by itself.
     return response;
   }
 
@@ -284,7 +299,8 @@ export class Context {
     const { seen } = this;
     const isInDoubt = mayCreate && !create && (seen.hasExisted || "usage" in found.at(-1)!);
     // Nor may it land in a new context with the same id.
-    const incarnation = create ? undefined : window ? window.incarnation : seen.askedIn;
+    const askedIn = seen.hasExisted ? seen.askedIn : undefined;
+    const incarnation = create ? undefined : window ? window.incarnation : askedIn;
     const request = {
       query: {
         create: mayCreate || undefined,
@@ -306,8 +322,10 @@ export class Context {
     };
     const response = await this.postWithSettings("/messages", request, asked !== undefined);
     seen.hasExisted = true;
+    seen.awaitsAnswer = !!asked;
     // A question in a new context with the same id moves the handle there.
-    if (asked || seen.askedIn) seen.askedIn = incarnationOf(response) ?? seen.askedIn;
+    if (asked || seen.askedIn || (found.at(-1) as any).role === "user")
+      seen.askedIn = incarnationOf(response) ?? seen.askedIn;
     return read(response);
   }
 
@@ -337,6 +355,7 @@ export class Context {
       : this.send("GET", "/context", { query }));
     if ((options.atVersion ?? options.forSeq) === undefined) {
       this.seen.askedIn = incarnationOf(response);
+      this.seen.awaitsAnswer = true;
     }
     const patch = read(response);
     return this.warned(toWindow(format, this.shared.windows.complete(key, held, patch)));
@@ -383,7 +402,8 @@ export class Context {
 
   /** @internal Check the user before a request that takes none. Throws `NotFound`. */
   async requireMember(): Promise<void> {
-    if (this.checked && (await this.info()).role === "visitor") {
+    const isChecked = this.checked || this.incarnation;
+    if (isChecked && read<ContextResponse>(await this.send("GET", "")).role === "visitor") {
       throw new NotFound("There is no such chat.", "context_not_found", 404);
     }
   }
@@ -523,7 +543,9 @@ export class Context {
    * @returns The seqs of the messages. They stay in the history, marked `withdrawn`.
    */
   async withdraw(message: number | string, reason: string): Promise<number[]> {
-    const response = await this.send("POST", "/withdraw", { body: { message, reason } });
+    const response = await this.forAnswer().send("POST", "/withdraw", {
+      body: { message, reason },
+    });
     return read<{ seqs: number[] }>(response).seqs;
   }
 
@@ -721,7 +743,7 @@ export class Context {
    */
   async compact(replacement: object, options: CompactOptions = {}): Promise<RewriteResponse> {
     const body = buildRewrite(replacement, options);
-    return read(await this.write("POST", "/compact", body, options.key, this.seen.askedIn));
+    return read(await this.forAnswer().write("POST", "/compact", body, options.key));
   }
 
   /**
@@ -811,7 +833,9 @@ export class Context {
     message: number | string,
     metadata: Record<string, unknown>,
   ): Promise<MessageMetadataResponse> {
-    return read(await this.write("PATCH", `${messagePath(message)}/metadata`, { metadata }));
+    return read(
+      await this.forAnswer().write("PATCH", `${messagePath(message)}/metadata`, { metadata }),
+    );
   }
 
   /**
@@ -929,7 +953,8 @@ export class Context {
       // One that does not exist is deleted already.
       if (!isMissing(error) || this.checked?.role === "visitor") throw error;
     }
-    this.seen.hasExisted = this.seen.askedIn = undefined;
+    // A bot may begin the next chat with a greeting, but a model may still be writing.
+    this.seen.hasExisted = this.seen.awaitsAnswer;
     this.shared.windows.forget(this.id);
   }
 

@@ -99,6 +99,7 @@ export async function runHistoryTool(
   checkOptions(options, OPTIONS);
   const { charsMax = 4000 } = options;
   if (!(charsMax >= 1)) throw new RangeError("charsMax must be positive.");
+  chat = chat.forAnswer();
   const isChange = name === REMEMBER || name === FORGET;
   try {
     if (chat.checked?.role === "visitor") {

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 
-import { Store } from "contextstore-client";
+import { runHistoryTool, Store } from "contextstore-client";
 import { openChat, respond } from "contextstore-client/ai-sdk";
 
 import { mockModel } from "./models.mjs";
@@ -71,6 +71,32 @@ test("late work does not reach the next chat", async () => {
   }
   await check();
 });
+
+for (const [beginning, begin] of Object.entries({
+  "a question": (chat) => chat.append(question("Ann's")),
+  "a turn": (chat) => say(chat, "Ann's", ["Hi."], { owner: "ann" }),
+  "a window and its own purge": (chat) =>
+    chat.step("openai", question("Ann's")).then(() => chat.delete({ purge: true })),
+})) {
+  test(`whatever follows ${beginning} stays in its chat`, async () => {
+    const chat = newChat();
+    await begin(chat);
+    const check = await passToBob(chat);
+
+    for (const work of [
+      () => chat.append(ANSWER),
+      () => chat.compact({ role: "user", content: "About Ann." }, { throughSeq: 2 }),
+      () => chat.withdraw(2, "No."),
+      () => chat.patchMessageMetadata(2, { rating: 1 }),
+      () => runHistoryTool(chat, "remember", { text: "Is called Ann." }),
+    ]) {
+      await assert.rejects(work, NOT_FOUND);
+    }
+    assert.doesNotMatch(await runHistoryTool(chat, "search_history", { query: "Bob's" }), /Bob/);
+    assert.doesNotMatch(await runHistoryTool(chat, "read_message", { seq: 1 }), /Bob/);
+    await check();
+  });
+}
 
 test("a turn stays in its chat", async () => {
   const chat = newChat({ instructions: "Ann's." });

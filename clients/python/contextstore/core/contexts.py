@@ -167,7 +167,10 @@ class _Handle:
     not recreate it.
     """
     asked_in: str | None = None
-    """The incarnation of its last window. An answer or a summary goes to no other."""
+    """The incarnation of its last question or window. What follows from those, such as an answer
+    or a summary, goes to no other."""
+    awaits_answer: bool = False
+    """Whether it has read a window outside a turn, and appended nothing since."""
     described: str | None = None
     """The incarnation of its last `info`. A generated title goes to no other."""
 
@@ -214,6 +217,12 @@ class ContextCalls:
     def for_turn(self) -> ContextCalls:
         """Return a copy that binds itself to the context in which its turn begins."""
         return copy.copy(self)
+
+    def for_answer(self) -> ContextCalls:
+        """Return a copy for work that belongs to the handle's last question or window."""
+        calls = copy.copy(self)
+        calls.incarnation = self.incarnation or self._handle.asked_in
+        return calls
 
     def for_user(self, user: str | int) -> ContextCalls:
         """Return these calls for a user whom the next request is to check."""
@@ -291,7 +300,8 @@ class ContextCalls:
         handle = self._handle
         is_in_doubt = may_create and not create and (handle.has_existed or "usage" in found[-1])
         # Nor may it land in a new context with the same id.
-        incarnation = window.incarnation if window is not None else handle.asked_in
+        asked_in = handle.asked_in if handle.has_existed else None
+        incarnation = window.incarnation if window is not None else asked_in
         is_unbound = window is None and not create and incarnation is not None
         query = {
             "incarnation": None if create else incarnation,
@@ -303,15 +313,16 @@ class ContextCalls:
         body |= _given({**options, "parent": parent, "replaces": replaces})
         send = partial(self.send, "POST", "/messages", query=query, key=key or new_key())
         response = yield from self._with_settings(send, body, is_needed=read is not None)
-        handle.has_existed = True
-        self._note_incarnation(response, has_window=read is not None)
+        handle.has_existed, handle.awaits_answer = True, read is not None
+        if read is not None or handle.asked_in or found[-1].get("role") == "user":
+            self._note_incarnation(response)
         return response.json()
 
-    def _note_incarnation(self, response: Response, *, has_window: bool) -> None:
-        """Remember the context of a window, to which the answer has to go. A question in a new
-        context with the same id moves the handle there."""
-        if has_window or self._handle.asked_in:
-            self._handle.asked_in = response.headers.get(INCARNATION) or self._handle.asked_in
+    def _note_incarnation(self, response: Response) -> None:
+        """Remember the context to which an answer has to go. A question in a new context with the
+        same id moves the handle there."""
+        self._handle.has_existed = True
+        self._handle.asked_in = response.headers.get(INCARNATION) or self._handle.asked_in
 
     def post_turn(
         self,
@@ -335,7 +346,8 @@ class ContextCalls:
         self.incarnation = (
             self.incarnation or result.get("incarnation") or response.headers.get(INCARNATION)
         )
-        self._note_incarnation(response, has_window=False)  # The turn is bound by itself.
+        self._note_incarnation(response)
+        self._handle.awaits_answer = False  # The turn is bound by itself.
         if read is None or "token" not in result:
             return result, None
         if "window" not in result and "unchecked" in result:  # The chat's own would have them.
@@ -392,7 +404,8 @@ class ContextCalls:
         if is_present:
             send = partial(self.send, "POST", "/context", query=query)
             response = yield from self._with_settings(send, {}, is_needed=True)
-            self._note_incarnation(response, has_window=True)
+            self._note_incarnation(response)
+            self._handle.awaits_answer = True
         else:
             response = yield from self.send("GET", "/context", query=query)
         return self._window(read, held, response.json())
@@ -544,9 +557,8 @@ class ContextCalls:
             "replace_system": replace_system or None,
         }
         body = {"replacement": extract_messages(given) if given else [], **_given(options)}
-        query = {"incarnation": self._handle.asked_in}
-        key = key or new_key()
-        response = yield from self.send("POST", "/compact", body=body, query=query, key=key)
+        send = self.for_answer().send
+        response = yield from send("POST", "/compact", body=body, key=key or new_key())
         result = response.json()
         if result.get("discarded"):
             logger.warning(SUMMARY_DISCARDED)
@@ -573,8 +585,8 @@ class ContextCalls:
         return parse_response(PolicyPreview, response.json())
 
     def require_member(self) -> Steps[None]:
-        """Check the user before a request that takes none."""
-        if self.checked is not None and (yield from self.info()).role == "visitor":
+        """Check the user and the context's life before a request that takes neither."""
+        if self.view and (yield from self.send("GET")).json().get("role") == "visitor":
             raise no_such_chat()
 
     def message(self, message: MessageName, media: str = "inline") -> Steps[JsonObject]:
@@ -591,7 +603,8 @@ class ContextCalls:
         self, message: int | str, patch: Mapping[str, Any]
     ) -> Steps[dict[str, Any]]:
         path = f"{_message_path(message)}/metadata"
-        response = yield from self.send("PATCH", path, body={"metadata": patch}, key=new_key())
+        send = self.for_answer().send
+        response = yield from send("PATCH", path, body={"metadata": patch}, key=new_key())
         return dict(response.json()["metadata"])
 
     def file(self, reference: str) -> Steps[File]:
@@ -642,7 +655,8 @@ class ContextCalls:
         except NotFound:
             if self.checked is not None and self.checked.role == "visitor":
                 raise
-        self._handle.has_existed, self._handle.asked_in = False, None
+        # A bot may begin the next chat with a greeting, but a model may still be writing.
+        self._handle.has_existed = self._handle.awaits_answer
         self._windows.forget(self.path)
 
     def get(self, path: str, query: Mapping[str, Any]) -> Steps[Response]:
@@ -654,7 +668,8 @@ class ContextCalls:
 
     def withdraw(self, message: MessageName, reason: str) -> Steps[list[int]]:
         body = {"message": message, "reason": reason}
-        return list((yield from self.send("POST", "/withdraw", body=body)).json()["seqs"])
+        response = yield from self.for_answer().send("POST", "/withdraw", body=body)
+        return list(response.json()["seqs"])
 
     def _merge(self, metadata: Mapping[str, Any]) -> Steps[Response]:
         body = {"metadata": metadata}

@@ -298,7 +298,8 @@ async function start<TOOLS extends ToolSet>(
   const first = await begin();
   // After a purge, another user may take the id. The page must not get that user's answer.
   context.incarnation ??= first.incarnation;
-  chat.seen.askedIn &&= context.incarnation;
+  chat.seen.askedIn = context.incarnation ?? chat.seen.askedIn;
+  chat.seen.hasExisted = true;
 
   const answer = async (step: TurnStep): Promise<Answering> => {
     const position = takeover ? undefined : first.position;

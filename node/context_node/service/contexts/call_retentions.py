@@ -59,7 +59,8 @@ def _by_owner(command: PutConfig, state: ShardState, meta: ContextMeta) -> PutCo
     if wanted is None:
         return command
     floor = config.retention if config.retention_floor is None else config.retention_floor
-    if floor and _duration_ms(wanted or _inherited(state, meta)) < _duration_ms(floor):
+    # An inherited retention that is only as long may become shorter later.
+    if floor and _duration_ms(wanted or _inherited(state, meta)) <= _duration_ms(floor):
         wanted = floor
     if wanted == config.retention:
         return replace(command, retention=None)
