@@ -25,6 +25,7 @@ BINARY = {
     "restoreContext",
     "restorePart",
     "restoreAudit",
+    "restoreUsage",
     "repeatErasures",
     "getFile",
 }

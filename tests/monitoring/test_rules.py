@@ -48,6 +48,8 @@ WELL: Values = {
     f'{ENDED}"length"': "0+10x40",
     f'{ENDED}"failed"': "0+2x40",
     'takeovers_total outcome="after_handover"': "0+50x40",
+    'limit_checks_total outcome="refused"': "0+50x40",
+    'limit_checks_total outcome="unchecked"': 0,
     LIVE_OK: "0+2000x40",
     BACKUP: 0,
     STORED: "80x19 160 80x20",  # two leaders of one shard, for a moment
@@ -96,6 +98,7 @@ CONDITIONS: dict[str, tuple[Values, tuple[str, ...]]] = {
         for service in OutsideService
     },
     "TurnsFailing": ({f'{ENDED}"failed"': "0+4x40", f'{ENDED}"abandoned"': "0+4x40"}, ()),
+    "LimitsUnchecked": ({'limit_checks_total outcome="unchecked"': "0+1x40"}, ()),
     "RequestsFailing": ({FAILED: "0+10x40"}, ()),
     "RequestsSlow": ({FAST: "0+90x40"}, ()),
     "TenantNearStorageLimit": ({STORED: "95x24 0 95x15"}, ()),

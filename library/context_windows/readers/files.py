@@ -80,6 +80,9 @@ DOCUMENT_BYTES_MAX = 2 << 30
 """Maximum size, after decompression, of input that must be loaded whole: a table, an agent's log,
 or a file that is a single JSON value."""
 
+USAGE_ID = "~account-usage"
+"""The id of the line in a user's export that has their usage in accounts. It is no conversation."""
+
 PROBLEMS_FIRST_MAX = 50
 """If this many entries at the start of a file are all invalid, the file is rejected as not being a
 conversation file."""
@@ -231,7 +234,7 @@ class ConversationFile:
         """How many conversation files of an archive have been read, and how many it has."""
         self._notes: Counter[str] = Counter()
         """The notes on a table as a whole. Its first conversation gets them."""
-        self._entries = _with_distinct_ids(self._conversations())
+        self._entries = _with_distinct_ids(filter(_is_chat, self._conversations()))
 
     @property
     def position(self) -> int:
@@ -566,6 +569,11 @@ def _are_messages(values: Iterable[dict[str, Any]]) -> bool:
 def _begins_document(line: bytes) -> bool:
     start = line.strip()
     return start.startswith(b"[") or start == b"{"
+
+
+def _is_chat(entry: Entry) -> bool:
+    found = entry.conversation
+    return found is None or found.id != USAGE_ID or bool(found.messages)
 
 
 def _with_distinct_ids(entries: Iterator[Entry]) -> Iterator[Entry]:

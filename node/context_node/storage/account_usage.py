@@ -8,6 +8,7 @@ transactions. So all replicas agree.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ import apsw
 from context_node.state.api.accounts import Grouping, Scope
 from context_node.state.shard.accounts import (
     DAY_QUARTERS,
+    END_OF_TIME,
     Booking,
     Counts,
     Erased,
@@ -27,7 +29,8 @@ from context_node.state.shard.accounts import (
 Query = Callable[[str, Sequence[Any]], list[Any]]
 RowKey = tuple[int, int, str, str, str, int, str]
 
-FIRST_KEY: Final[RowKey] = (-1, 0, "", "", "", 0, "")
+CHANGED_MAX: Final = 2_000
+"""How many changed rows a shard remembers one by one for the archive."""
 
 _KEY: Final = "is_total, span, tenant, user, account, quarter, model"
 
@@ -51,10 +54,11 @@ _ADD: Final = f"INSERT {_VALUES} ON CONFLICT DO UPDATE SET " + ", ".join(
 _SUMS: Final = ", ".join(f"CAST(total({name}) AS INTEGER)" for name in Counts._fields)
 _SPANS: Final = f"span IN (1, {DAY_QUARTERS})"
 _TENANTS: Final = """WITH RECURSIVE tenants(name) AS (
-    SELECT min(tenant) FROM account_usage WHERE is_total=1 AND span=1 AND tenant>=?1 UNION ALL
-    SELECT (SELECT min(tenant) FROM account_usage WHERE is_total=1 AND span=1 AND tenant>name)
+    SELECT min(tenant) FROM account_usage WHERE is_total=?2 AND span=1 AND tenant>=?1 UNION ALL
+    SELECT (SELECT min(tenant) FROM account_usage WHERE is_total=?2 AND span=1 AND tenant>name)
     FROM tenants WHERE substr(name, 1, length(?1))=?1
     ) SELECT name FROM tenants WHERE substr(name, 1, length(?1))=?1"""
+"""Finds the tenants under the prefix ?1 with one look-up each. ?2 is `is_total`."""
 _NAMES: Final[dict[Grouping | None, str]] = {
     None: "'' AS prefix, '' AS name",
     "account": "tenant AS prefix, account AS name",
@@ -68,6 +72,28 @@ _OF_PAYER: Final = f"""SELECT model, {", ".join(Counts._fields)} FROM account_us
 _SINCE: Final = f"""SELECT model, {_SUMS} FROM (
     {_OF_PAYER} AND span=1 AND quarter>=?5 AND quarter<?6 UNION ALL
     {_OF_PAYER} AND span={DAY_QUARTERS} AND quarter>=?6) GROUP BY model"""
+
+
+@dataclass(slots=True)
+class ChangedRows:
+    """The rows for quarters of an hour that the archive may lack."""
+
+    keys: set[RowKey] = field(default_factory=set)
+    first: int | None = None
+    """If set, so may all from this quarter on."""
+
+    def note(self, changes: Sequence[UsageChange]) -> None:
+        for change in changes:
+            if isinstance(change, Booking):
+                self.keys.update(map(key_of, rows_of(change)))
+            elif isinstance(change, RestoreUsage):
+                self.widen(0)
+        if len(self.keys) > CHANGED_MAX:  # Nobody takes them on a follower, or without an archive.
+            self.widen(min(key[5] for key in self.keys))
+            self.keys.clear()
+
+    def widen(self, first: int) -> None:
+        self.first = first if self.first is None else min(first, self.first)
 
 
 def write(connection: apsw.Connection, changes: Sequence[UsageChange]) -> None:
@@ -119,7 +145,7 @@ def sums(query: Query, scope: Scope, by: Grouping | None, by_model: bool) -> lis
     named = {column: value for column, value in named.items() if value is not None}
     # Without both names, the primary key would read the rows of all time.
     index = "" if len(named) == 2 or scope.user is not None else "INDEXED BY account_usage_by_time"
-    tenants = tenants_under(query, scope.prefix)
+    tenants = _tenants(query, scope.prefix, is_total)
     periods = _periods(scope.first, scope.end)
     if not (tenants and periods):
         return []
@@ -134,9 +160,8 @@ def sums(query: Query, scope: Scope, by: Grouping | None, by_model: bool) -> lis
     return query(f"SELECT prefix, name, priced, {_SUMS} FROM ({parts}) GROUP BY 1, 2, 3", values)
 
 
-def tenants_under(query: Query, prefix: str) -> list[str]:
-    """Return the tenants that have sums, and whose prefixes begin with `prefix`."""
-    return [name for (name,) in query(_TENANTS, (prefix,))]
+def is_empty(query: Query) -> bool:
+    return not query(HAS_ROWS, ())[0][0]
 
 
 def has_rows(query: Query, erased: Erased) -> bool:
@@ -145,22 +170,35 @@ def has_rows(query: Query, erased: Erased) -> bool:
     return bool(query(f"SELECT 1 FROM account_usage WHERE {wanted} LIMIT 1", values))
 
 
-def quarters_after(query: Query, after: RowKey, limit: int) -> list[UsageRow]:
-    """Return a page of the rows for quarters of an hour, in the order of their keys."""
-    rows: list[UsageRow] = []
-    for is_total in range(max(0, after[0]), 2):
-        rest = after[2:] if is_total == after[0] else ("", "", "", -1, "")
-        statement = f"""SELECT * FROM account_usage WHERE is_total=? AND span=1
-            AND (tenant, user, account, quarter, model)>(?,?,?,?,?) ORDER BY {_KEY} LIMIT ?"""
-        rows += map(decode_row, query(statement, (is_total, *rest, limit - len(rows))))
-    return rows
+def quarters_from(query: Query, first: int, limit: int) -> list[UsageRow]:
+    """Return about `limit` rows for quarters of an hour from `first` on, the oldest first. A page
+    has all rows of its last quarter, so the next begins after that."""
+    wanted = "account_usage INDEXED BY account_usage_by_time WHERE is_total=? AND span=1"
+    nth = f"SELECT quarter FROM {wanted} AND quarter>=? ORDER BY quarter LIMIT 1 OFFSET ?"
+    ends = [end for is_total in (0, 1) for (end,) in query(nth, (is_total, first, limit // 2))]
+    page, last = (
+        f"SELECT * FROM {wanted} AND quarter BETWEEN ? AND ?",
+        min(ends, default=END_OF_TIME),
+    )
+    rows = [decode_row(row) for is_total in (0, 1) for row in query(page, (is_total, first, last))]
+    return sorted(rows, key=lambda row: (row.quarter, row))
+
+
+def rows_with(query: Query, keys: Iterable[RowKey]) -> list[UsageRow]:
+    """Return the rows with these keys, as far as they exist."""
+    statement = f"SELECT * FROM account_usage WHERE ({_KEY})=(?,?,?,?,?,?,?)"
+    return [decode_row(row) for key in keys for row in query(statement, key)]
 
 
 def quarters_of_user(query: Query, prefix: str, user: str) -> list[UsageRow]:
     """Return a user's rows for quarters of an hour, in the tenants that begin with `prefix`."""
     statement = "SELECT * FROM account_usage WHERE is_total=0 AND span=1 AND tenant=? AND user=?"
-    tenants = tenants_under(query, prefix)
+    tenants = _tenants(query, prefix, is_total=False)
     return [decode_row(row) for tenant in tenants for row in query(statement, (tenant, user))]
+
+
+def query_of(connection: apsw.Connection) -> Query:
+    return lambda statement, values: connection.execute(statement, values).fetchall()
 
 
 def decode_row(row: Sequence[Any]) -> UsageRow:
@@ -172,6 +210,10 @@ def decode_row(row: Sequence[Any]) -> UsageRow:
 
 def key_of(row: UsageRow) -> RowKey:
     return row[:7]
+
+
+def _tenants(query: Query, prefix: str, is_total: bool) -> list[str]:
+    return [name for (name,) in query(_TENANTS, (prefix, is_total))]
 
 
 def _periods(first: int, end: int) -> list[tuple[int, int, int]]:
@@ -190,8 +232,10 @@ def _among(column: str, values: Sequence[str]) -> str:
 def _restore(connection: apsw.Connection, command: RestoreUsage) -> None:
     if command.clears:
         connection.execute("DELETE FROM account_usage")
-    rows = [(*key_of(row), *row.counts) for row in command.rows]
-    connection.executemany(f"INSERT OR REPLACE {_VALUES}", rows)
+    for row in command.rows:  # Adding the difference also corrects the row of its day.
+        present = rows_with(query_of(connection), [key_of(row)])
+        pairs = zip(row.counts, present[0].counts if present else Counts(), strict=True)
+        add_rows(connection, [row._replace(counts=Counts(*[new - old for new, old in pairs]))])
 
 
 def _erase(connection: apsw.Connection, erased: Erased) -> None:
@@ -199,11 +243,11 @@ def _erase(connection: apsw.Connection, erased: Erased) -> None:
     connection.execute(f"DELETE FROM account_usage WHERE {wanted}", values)
 
 
-def _erased_rows(erased: Erased) -> tuple[str, tuple[str, ...]]:
+def _erased_rows(erased: Erased) -> tuple[str, tuple[str | int, ...]]:
     if erased.account is not None:
         wanted = f"is_total IN (0, 1) AND {_SPANS} AND tenant=?1 AND account=?2"
         return wanted, (erased.prefix, erased.account)
     wanted = f"is_total=0 AND {_SPANS} AND tenant IN ({_TENANTS})"
     if erased.user is None:
-        return wanted, (erased.prefix,)
-    return f"{wanted} AND user=?2", (erased.prefix, erased.user)
+        return wanted, (erased.prefix, 0)
+    return f"{wanted} AND user=?3", (erased.prefix, 0, erased.user)

@@ -25,7 +25,9 @@ Series = Callable[[str, str], str]
 """Builds the PromQL selector of a node's metric, from its name and further label matchers."""
 
 CLUSTER = "namespace, job"
-API = 'route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*"'
+API = (
+    'route=~"/v1/(contexts|policies|key|search|profile|usage|accounts|takeovers|erasures|export).*"'
+)
 """A PromQL label matcher that selects the routes which apps call. The alert on the error rate uses
 it, so that health probes, scrapes and admin calls do not dilute that rate."""
 
@@ -415,6 +417,15 @@ def _of_requests(target: Target | None) -> Iterator[Alert]:
         "warning",
         "One request in 100 takes more than {{ $value | humanizeDuration }}.",
         "requests-are-slow",
+    )
+    unchecked = series("limit_checks_total", 'outcome="unchecked"')
+    yield Alert(
+        "LimitsUnchecked",
+        f"sum by ({CLUSTER}) (increase({unchecked}[15m])) > 0",
+        "1m",
+        "warning",
+        "Questions were decided without all the sums that their limits need.",
+        "limits-are-not-fully-checked",
     )
     # Leaders report the sizes, so their sum dips or peaks while one moves. The range bridges a dip,
     # and the longer wait ignores a peak.

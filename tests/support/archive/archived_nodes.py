@@ -14,6 +14,7 @@ from context_node.jobs.archive.archiver import Archiver
 from context_node.jobs.archive.batches import BatchLimits
 from context_node.jobs.archive.cold import ColdReads
 from context_node.jobs.archive.postgres import Postgres, PostgresOptions
+from context_node.storage import account_usage
 from support.machine.waiting import until
 from support.nodes.in_process import NodeLife, running
 
@@ -37,6 +38,14 @@ class ArchivedNode:
     async def archived(self) -> None:
         """Wait until the archive is complete and the node has trimmed all that it may."""
         await until(self._has_all, "all contexts to be archived and trimmed")
+        replicas = self.life.node.shards.replicas()
+        has_pending = any(replica.machine.changes.usage for replica in replicas)
+        if has_pending or not all(account_usage.is_empty(each.store.query) for each in replicas):
+            now_ms, led = self.archiver._now_ms(), self.archiver._led
+            await until(
+                lambda: all(led[replica.shard].complete_ms > now_ms for replica in replicas),
+                "the sums of accounts to be archived",
+            )
 
     def _has_all(self) -> bool:
         for replica in self.life.replicas:

@@ -2,7 +2,7 @@
 clients can see of them."""
 
 from collections.abc import Awaitable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -10,8 +10,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from context_node.jobs.backup.destination import Destination, open_destination
+from context_node.jobs.backup.erasures import KnownErasures
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restore_id
+from context_node.jobs.backup.usage_rows import RestoredUsage
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PatchMetadata, ReadWindow
@@ -42,6 +44,10 @@ async def restore(
     """Restore a backup as the command does, but send every part, also those that a shard has."""
     plan = await plan_restore(destination, manifest, service.shard_map().shards)
     await service.backups.begin_restore(restore_id(manifest), plan.policies)
+    with closing(RestoredUsage(plan.shards, KnownErasures())) as usage:
+        await usage.add_backup(destination, manifest)
+        for sums in usage.parts(clears=True):
+            await service.account_sums.restore_usage(*sums)
     async for shard, part in plan.parts(part_bytes):
         await service.backups.restore_part(shard, part)
 

@@ -18,12 +18,14 @@ import msgspec
 from context_node.base.config.settings import KIB
 from context_node.http.schema.parsing import BATCH_PARTS_MAX
 from context_node.jobs.backup.erasures import PART_EVENTS
+from context_node.jobs.backup.usage_rows import PART_ROWS
 from context_node.server.options import NodeOptions
 from context_node.service.history import ROWS_PER_READ
 from context_node.service.policies import POLICIES_BYTES_MAX
 from context_node.state.api.requests import TOKEN_BUDGET_MAX
 from context_node.state.api.searches import ENTRY_CHARS_MAX, TOKENS_MAX
 from context_node.state.search.words import QUERY_WORDS_MAX
+from context_node.state.shard.accounts import Counts, UsageRow
 from context_node.state.shard.audit import Actor, AuditEvent
 from context_node.state.shard.branches import BRANCHES_MAX
 from context_node.state.shard.commands import PolicyRecord
@@ -277,6 +279,8 @@ class LargestRequests:
         add("repeatErasures", "", "restore", body=rows((0, "backup", erasures)))
         actor = Actor("i" * 64, "n" * 128, "p" * 127 + ":", "r" * 128)
         events = [AuditEvent(n, "putPolicy", actor, target="t" * 200) for n in range(PART_EVENTS)]
+        sums = [UsageRow(0, 1, "", "u" * 1_000, "a", n, "m", Counts(1)) for n in range(PART_ROWS)]
+        add("restoreUsage", "", "restore", body=rows((0, sums, True)))
         add("restoreAudit", "", "restore", body=rows((0, "backup", PART_EVENTS, 0, events)))
         add("cancelRestore", "", "restore")
         return cases

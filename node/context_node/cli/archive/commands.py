@@ -162,6 +162,7 @@ async def restore_command(
             )
             await restorer.check_target()
             await restorer.policies()
+            await restorer.usage()
             report = await restorer.run()
         _print_restored(report, time.monotonic() - started)
         if not no_verify:

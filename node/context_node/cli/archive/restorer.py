@@ -7,7 +7,7 @@ A context that fails does not stop the others, and a restore is safe to repeat.
 """
 
 from collections.abc import Awaitable
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from dataclasses import dataclass, field
 from hashlib import blake2b
 
@@ -21,12 +21,14 @@ from context_node.cli.archive.uploader import (
     newest,
     restorable,
 )
+from context_node.cli.archive.usage import add_archived, send_usage
 from context_node.cli.archive.verifier import Comparison, compare_messages
 from context_node.cli.remote.client import REQUEST_ERRORS, find_context, reason
 from context_node.cli.remote.concurrency import for_each, in_order
 from context_node.cli.remote.progress import ProgressBar
 from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
 from context_node.jobs.backup.erasures import KnownErasures
+from context_node.jobs.backup.usage_rows import RestoredUsage
 from context_node.server.exits import CannotStart, WorkFailed
 from context_node.state.shard.member_records import erase_member
 from context_windows.window.items import timestamp
@@ -77,8 +79,8 @@ class VerifiedTotals:
 
 
 class Restorer:
-    """Restores a Postgres archive into a cluster. Call `check_target`, `policies`, `run` and
-    `verify`, in this order."""
+    """Restores a Postgres archive into a cluster. Call `check_target`, `policies`, `usage`, `run`
+    and `verify`, in this order."""
 
     def __init__(
         self,
@@ -127,6 +129,18 @@ class Restorer:
             )
         self._policies = {record.name for record in records}
         self.report.policies = len(records) - len(found["kept_policies"])
+
+    async def usage(self) -> None:
+        """Copy the sums of accounts to the cluster. Raises `ArchiveError` or `WorkFailed`."""
+        try:
+            shards = (await self._client.request("GET", "/v1/cluster/backup"))["shards"]
+            with closing(RestoredUsage(shards, self._known)) as usage:
+                await add_archived(usage, self._archive)
+                # Apps may have used the cluster since an earlier run.
+                await send_usage(self._client, usage, clears=not self._resume)
+        except REQUEST_ERRORS as error:
+            text = f"The usage of accounts could not be restored: {reason(error)}"
+            raise WorkFailed(text) from error
 
     async def run(self) -> RestoreReport:
         """Restore all contexts from the Postgres archive into the cluster. Raises `ArchiveError` or

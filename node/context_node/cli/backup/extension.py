@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 from context_node.cli.archive.restorer import PROBLEMS_SHOWN_MAX
 from context_node.cli.archive.uploader import ContextFailed, Uploader, newest, restorable
+from context_node.cli.archive.usage import add_archived
 from context_node.cli.remote.client import reason
 from context_node.cli.remote.concurrency import for_each
 from context_node.cli.remote.progress import ProgressBar
@@ -17,6 +18,7 @@ from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
 from context_node.jobs.backup.erasures import KnownErasures
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import restore_id
+from context_node.jobs.backup.usage_rows import RestoredUsage
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.member_records import erase_member
@@ -45,7 +47,7 @@ class Extension:
     def __init__(self, archive: ArchiveReader, manifest: Manifest, known: KnownErasures) -> None:
         self.result = Extended(max(manifest.started_at_ms, archive.complete_ms))
         self._archive, self._known = archive, known
-        self._backup = restore_id(manifest)
+        self._backup, self._backed_up_ms = restore_id(manifest), manifest.started_at_ms
         # A cluster's backup has all that it has taken from the rows of its predecessors.
         is_own = archive.cluster_id == manifest.cluster_id
         self._first_shard = archive.first_shard if is_own else 0
@@ -88,6 +90,12 @@ class Extension:
 
             async with aclosing(self._archive.contexts(first_shard=self._first_shard)) as rows:
                 await for_each(newest(rows), recover, CONTEXTS_AT_ONCE)
+
+    async def add_usage(self, usage: RestoredUsage) -> None:
+        """Add the sums that accounts have in the archive."""
+        # An archive that has not said how far it is has usually been running all along.
+        is_newer = not 0 < self._archive.complete_ms < self._backed_up_ms
+        await add_archived(usage, self._archive, first_shard=self._first_shard, is_newer=is_newer)
 
     async def _recover(self, uploader: Uploader, row: ArchivedContextRow) -> None:
         context = await restorable(self._archive, row)

@@ -7,12 +7,13 @@ each shard has received. After an interruption, running the command again resume
 
 import asyncio
 import os
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 
 import click
 import msgspec
 
+from context_node.cli.archive.usage import send_usage
 from context_node.cli.backup.creation import MSGPACK, NodeSource
 from context_node.cli.backup.extension import Extended, Extension
 from context_node.cli.remote.progress import ProgressBar
@@ -34,6 +35,7 @@ from context_node.jobs.backup.erasures import (
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import RestorePlan, backup_id_in, plan_restore, restore_id
+from context_node.jobs.backup.usage_rows import RestoredUsage
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
 from context_node.state.shard.loads import ClusterRestore, LoadPart
@@ -117,6 +119,12 @@ async def restore_backup(
     await _repeat_erasures(client, plan)
     if extension is not None and is_closed:
         await extension.run(client, quiet=quiet)
+    if is_closed:  # No shard opens before the sums are complete.
+        with closing(RestoredUsage(len(found.shards), known)) as usage:
+            await usage.add_backup(destination, manifest)
+            if extension is not None:
+                await extension.add_usage(usage)
+            await send_usage(client, usage, clears=True)
     for shard, part in last_parts:
         await _request(client, "POST", (shard, part))
     # Seq 0 stands for a whole context.

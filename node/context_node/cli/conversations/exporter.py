@@ -6,6 +6,7 @@ line. Only complete lines are written to the output. Each context in progress us
 """
 
 import asyncio
+import io
 import os
 import shutil
 import tempfile
@@ -33,6 +34,7 @@ from context_node.cli.remote.progress import ProgressBar
 from context_node.http.schema.responses import exported_fields
 from context_node.server.exits import CannotStart
 from context_node.state.shard.members import OWNER, SHARED_CHAT
+from context_windows.readers.files import USAGE_ID
 from contextstore import AsyncStore, NotFound
 
 SPOOL_BYTES = 4 << 20
@@ -115,7 +117,9 @@ class Exporter:
         query = urlencode({**selector, "ids_only": "true"})
         views = await self._client.download(f"/v1/export?{query}", read)
         for context_id in sorted(views):
-            if "metadata" in views[context_id]:
+            if context_id == USAGE_ID and "account_usage" in views[context_id]:
+                yield views[context_id]  # It is whole already.
+            elif "metadata" in views[context_id]:
                 yield {"id": context_id, "member": views[context_id]}
             else:
                 yield {"id": context_id}
@@ -131,7 +135,7 @@ class Exporter:
             return
         with exported.line as line:
             await asyncio.to_thread(shutil.copyfileobj, line, self._out, 1 << 20)
-        self.report.contexts += 1
+        self.report.contexts += "account_usage" not in view
         self.report.messages += exported.messages
         self._progress.reached(
             self.report.contexts,
@@ -141,6 +145,8 @@ class Exporter:
     async def _fetch(self, view: dict[str, Any]) -> Exported:
         """Download one context into a temporary file, as a line of JSON. Buffering it there keeps a
         lost connection from leaving half a line in the export."""
+        if "account_usage" in view:
+            return Exported(io.BytesIO(msgspec.json.encode(view) + b"\n"), 0)
         if (fields := view.get("member")) is not None:
             path = context_path(fields["metadata"][SHARED_CHAT])
             path += "/export?" + urlencode({"said_by": fields["metadata"][OWNER]})

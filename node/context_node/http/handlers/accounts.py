@@ -59,7 +59,8 @@ async def erase_account(call: Call, body: AccountErasureBody) -> AccountErasureR
     """
     auth.require(call.identity, Permission.READ, "The erasure of an account")
     erased = Erased(_prefix(call, body), account=str(body.account))
-    call.request[DETAILS].subject = erased.subject
+    details = call.request[DETAILS]
+    details.subject, details.target = erased.subject, erased.prefix
     had_usage = await call.service.account_sums.erase(erased, call.actor())
     return AccountErasureResponse(call.request[REQUEST_ID], had_usage)
 

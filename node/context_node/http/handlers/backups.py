@@ -14,7 +14,9 @@ from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody
 from context_node.jobs.backup.erasures import PART_EVENTS
 from context_node.jobs.backup.pages import Origin, PageRequest
+from context_node.jobs.backup.usage_rows import PART_ROWS
 from context_node.state.api.errors import InvalidRequest
+from context_node.state.shard.accounts import QUARTER_MS, UsageRow
 from context_node.state.shard.audit import EVENTS_MAX, AuditEvent
 from context_node.state.shard.cluster_state import BackupRecord
 from context_node.state.shard.commands import PolicyRecord
@@ -37,6 +39,8 @@ because the cluster that made the backup has already validated them."""
 
 Erasures = Annotated[list[tuple[str, int | str]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
+UsageRows = Annotated[list[UsageRow], msgspec.Meta(max_length=PART_ROWS)]
+USAGE_BYTES_MAX = PART_ROWS * 8192
 EVENTS_BYTES_MAX = PART_EVENTS * 2048
 YEAR_10000_MS = 253_402_300_800_000
 
@@ -156,6 +160,22 @@ async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> 
     if not all(0 <= event.at_ms < YEAR_10000_MS for event in events):
         raise InvalidRequest("The time of an event is out of range.", field="body")
     await call.service.backups.restore_events(*body)
+
+
+@restore_routes.add(
+    "POST", RESTORE + "/usage", ADMIN, is_repeated=True, body_bytes_max=lambda _: USAGE_BYTES_MAX
+)
+async def restore_usage(call: Call, body: tuple[int, UsageRows, bool]) -> None:
+    """Restore part of the usage of accounts (only for the commands that restore).
+
+    The body has an internal binary format, which may change between releases. A retry is safe.
+    """
+    _check_shard(call, body[0])
+    for row in body[1]:
+        is_quarter = row.span == 1 and 0 <= row.quarter < YEAR_10000_MS // QUARTER_MS
+        if not (is_quarter and row.is_total in (0, 1) and max(map(abs, row.counts)) < 2**60):
+            raise InvalidRequest("A sum is out of range.", field="body")
+    await call.service.account_sums.restore_usage(*body)
 
 
 @restore_routes.add("POST", CONTEXT + "/restore", ADMIN, errors=(409, 422), is_repeated=True)

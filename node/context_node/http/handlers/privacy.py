@@ -18,6 +18,7 @@ from context_node.http.handlers.contexts import closed_prefix
 from context_node.http.handlers.media import exported
 from context_node.http.handlers.member_exports import member_fields, only_exchanges_of
 from context_node.http.handlers.messages import send_lines
+from context_node.http.handlers.usage_exports import usage_line
 from context_node.http.routing import ADMIN, HANDLER, JSON_LINES, READ, WRITE, Routes
 from context_node.http.schema.bodies import ErasureBody
 from context_node.http.schema.queries import AuditQuery, UserExportQuery
@@ -148,6 +149,7 @@ async def export_contexts(
     Select the contexts by id `prefix`, by `metadata.KEY=VALUE`, or by both. Each line holds one
     context, in the format that `contextstore import` accepts. With the field `user`, further
     lines have that user's exchanges in those chats of others that match the rest of the selector.
+    If the user has used an account, a last line without messages has `account_usage`.
     """
     selector, details = _selector(call, query.prefix, filters), call.request[DETAILS]
 
@@ -168,6 +170,8 @@ async def export_contexts(
                 async for chunk in _member_line(call, context_id, selector.user):
                     yield chunk
             details.count += 1
+        if line := await usage_line(call.service, selector):
+            yield line
         details.outcome = "ok"
 
     return await send_lines(call, lines())

@@ -26,10 +26,12 @@ from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.file_contents import PIECE_BYTES, Span, is_corrupt_file, read_content
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ApiError, Unprocessable, accepted
+from context_node.state.shard.accounts import DAY_QUARTERS, END_OF_TIME, ERASE_USAGE, QUARTER_MS
 from context_node.state.shard.audit import PURGE
 from context_node.state.shard.commands import Archived, NoteArchived, UseArchive
 from context_node.state.shard.context import Context, archived_upto, read_meta
 from context_node.state.shard.file_state import split_chunks
+from context_node.storage import account_usage
 from context_node.storage.databases import ledger
 from context_node.storage.databases.audit import NEWEST, oldest_first, read_events
 from context_node.storage.errors import StorageError
@@ -114,6 +116,8 @@ class LedShard:
     ledger_days: set[int] | None = None
     """The days for which the shard's daily token usage has yet to be copied to Postgres. It starts
     as None, which means that all days must be copied."""
+    knows_usage: bool = False
+    """Whether it has looked up how far Postgres has the sums of accounts."""
 
     uncompared: str = ""
     """The identity of a Postgres server that may have lost some of the shard's commits, as after a
@@ -209,7 +213,9 @@ class Copier:
             copied = await self._copy(replica, led)
             has_erased = await self._erase(replica, led)
             billed = await self._copy_ledger(replica, led)
-            has_more = recorded.has_more or copied.has_more or billed.has_more
+            summed = await self._copy_usage(replica, led)
+            results = recorded, copied, billed, summed
+            has_more = any(result.has_more for result in results)
             if not (has_more or led.again or led.lost or replica.machine.erasures):
                 await self._note_complete(replica, led, server, began_ms)
         except Fenced as error:
@@ -230,15 +236,13 @@ class Copier:
                 extra={"event": "archive_shard_delayed"},
             )
             return TurnResult()
-        return TurnResult(
-            recorded.has_written or copied.has_written or billed.has_written or has_erased,
-            has_more,
-        )
+        return TurnResult(has_erased or any(result.has_written for result in results), has_more)
 
     async def _compare(self, replica: Replica, led: LedShard) -> None:
         """Repeat the purges that Postgres has lost, and queue the contexts of which it has less
         than it has confirmed. Copying those again also repeats the erasures of their messages."""
         led.last_erasure = led.ledger_days = None
+        led.knows_usage = False
         led.files.clear()
         await replica.flusher.stored()  # Only the database has the audit trail.
         if purges := await _purges(replica):
@@ -424,6 +428,9 @@ class Copier:
         if events := read_events(replica.store.query(*query)):
             await self._archive.write_erasures(replica.shard, led.term, events)
             led.last_erasure = events[-1].number
+            for _, event in events:  # Postgres may have lost what was used since, too.
+                if event.action == ERASE_USAGE:
+                    replica.store.changed_usage.widen(event.at_ms // QUARTER_MS)
         return TurnResult(bool(events), len(events) == self._limits.messages)
 
     async def _copy_ledger(self, replica: Replica, led: LedShard) -> TurnResult:
@@ -441,6 +448,33 @@ class Copier:
             await self._archive.write_ledger(replica.shard, led.term, rows)
         led.ledger_days = set(days)
         return TurnResult(has_written=bool(rows), has_more=bool(days))
+
+    async def _copy_usage(self, replica: Replica, led: LedShard) -> TurnResult:
+        """Copy the sums of accounts that have changed, the oldest first."""
+        if replica.machine.changes.usage:
+            await replica.flusher.stored()
+        query, changed = replica.store.query, replica.store.changed_usage
+        if not (led.knows_usage or account_usage.is_empty(query)):
+            # The previous leader may have missed a correction of the last hours.
+            changed.widen(max(0, await self._archive.newest_usage(replica.shard) - DAY_QUARTERS))
+        led.knows_usage = True
+        if changed.first is not None:
+            first, changed.first = changed.first, None
+            rows = account_usage.quarters_from(query, first, self._limits.messages)
+            whole = range(first, rows[-1].quarter + 1 if rows else END_OF_TIME)
+        elif changed.keys:
+            keys, changed.keys, whole = changed.keys, set(), None
+            first, rows = min(key[5] for key in keys), account_usage.rows_with(query, keys)
+        else:
+            return TurnResult()
+        try:
+            await self._archive.write_usage(replica.shard, led.term, rows, whole)
+        except BaseException:
+            changed.widen(first)
+            raise
+        if whole is not None and rows:
+            changed.widen(whole.stop)
+        return TurnResult(has_written=True, has_more=whole is not None)
 
     async def _copy_policies(self, system: Replica, led: LedShard) -> TurnResult:
         """Copy all of the cluster's named policies to Postgres, unless none has changed."""

@@ -22,7 +22,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node import __version__
-from context_node.jobs.archive import owners, views
+from context_node.jobs.archive import accounts, owners, views
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import (
@@ -46,6 +46,7 @@ from context_node.jobs.archive.rows import (
     with_digest,
 )
 from context_node.jobs.backup.format import Restored
+from context_node.state.shard.accounts import ERASE_USAGE, UsageRow
 from context_node.state.shard.commands import Archived, StoredMessage
 from context_node.state.shard.erasures import erased_seqs
 from context_node.storage.databases.audit import NumberedEvent
@@ -427,6 +428,25 @@ class Postgres:
         async with self._fenced(shard, term) as (connection, _):
             await connection.executemany(self._sql(sql.PUT_LEDGER), storable)
 
+    async def newest_usage(self, shard: int) -> int:
+        """Return the last quarter of an hour for which a shard's accounts have rows, or 0."""
+        async with self._statement() as connection:
+            return int(await connection.fetchval(self._sql(accounts.NEWEST), self._number(shard)))
+
+    async def write_usage(
+        self, shard: int, term: int, rows: Sequence[UsageRow], whole: range | None = None
+    ) -> None:
+        """Write sums of accounts. If they are all rows of the quarters `whole`, any others of that
+        time are deleted. Raises `Fenced` or `ArchiveError`."""
+        number = self._number(shard)
+        async with self._fenced(shard, term) as (connection, _):
+            if whole is not None:
+                kept = whole.start, whole.stop, [*map(accounts.key_hash, rows)]
+                await connection.execute(self._sql(accounts.KEEP_ONLY), number, *kept)
+            for first in range(0, len(rows), ROWS_AT_ONCE):
+                some = accounts.columns(number, rows[first : first + ROWS_AT_ONCE])
+                await connection.executemany(self._sql(accounts.PUT), some)
+
     async def last_erasure(self, shard: int) -> int:
         """Return how far a shard's audit log of erasures has been copied to Postgres: the number of
         the last copied entry, or 0. Raises `ArchiveError`."""
@@ -435,7 +455,7 @@ class Postgres:
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
         """Record in the archive which contexts and messages were erased, so that a restore does not
-        bring them back.
+        bring them back. The same transaction deletes erased sums of accounts.
 
         `term` is this leader's Raft term. Raises `Fenced` if a newer leader has taken over the
         shard, and `ArchiveError` for other failures.
@@ -448,6 +468,10 @@ class Postgres:
             await connection.execute(
                 self._sql(sql.PUT_ERASURES), self._number(shard), *zip(*rows, strict=True)
             )
+            for event in [event for _, event in events if event.action == ERASE_USAGE]:
+                named = self._number(shard), self._first_shard, event.target, event.subject
+                for statement in accounts.ERASURES:
+                    await connection.execute(self._sql(statement), *named)
 
     async def erase(self, shard: int, term: int, contexts: Sequence[tuple[str, int]]) -> None:
         """Delete contexts from the archive, with their messages and files.

@@ -13,13 +13,14 @@ from typing import Any, Final, NamedTuple
 import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
-from context_node.jobs.archive import owners
+from context_node.jobs.archive import accounts, owners
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import ArchiveError, archive_errors, check_version
 from context_node.jobs.archive.postgres import PostgresOptions
 from context_node.jobs.archive.rows import read_messages, verified
 from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.accounts import UsageRow
 from context_node.state.shard.audit import AuditEvent
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import CopiedMessage
@@ -151,6 +152,14 @@ class ArchiveReader:
         async with self._listed(sql.CONTEXTS, prefix, first_shard) as rows:
             async for row in rows:
                 yield ArchivedContextRow(*row)
+
+    async def usage(self, first_shard: int) -> AsyncGenerator[tuple[int, UsageRow]]:
+        """Yield the sums of accounts from the shard `first_shard` on, each with its shard."""
+        if not await self._value(sql.HELD, f"{self._schema}.account_ledger"):
+            return  # Only nodes of an earlier release have written this archive.
+        async with self._listed(accounts.ROWS, first_shard) as rows:
+            async for shard, key, node_data in rows:
+                yield shard, accounts.read_row(key, node_data)
 
     async def record(self, row: ArchivedContextRow) -> bytes | None:
         """Return a context's encoded settings and window state, or None if its row is damaged."""

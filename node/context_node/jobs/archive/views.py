@@ -10,6 +10,7 @@ can therefore keep archiving during an upgrade or after a rollback.
 
 from typing import Final
 
+from context_node.jobs.archive import accounts
 from context_node.jobs.archive.schema import IS_CURRENT
 
 _TABLES: Final = """
@@ -322,6 +323,13 @@ _ANSWERS: Final = r"""
     FROM numbered WHERE NOT is_question GROUP BY context_id, user_id, step_of, number;
 """
 
+# Only a member's step names its sender.
+_SENDERS: Final = (
+    _USAGE[_USAGE.index("CREATE VIEW {schema}.message_usage") :]
+    .replace("CREATE", "CREATE OR REPLACE")
+    .replace("is_active\n", "is_active, coalesce(body->'step_of'->>'user', user_id) AS sender_id\n")
+)
+
 STEPS: Final = (
     _TABLES,
     _MESSAGE_BODIES,
@@ -332,6 +340,8 @@ STEPS: Final = (
     _USAGE,
     _ONLY_CURRENT,
     _ANSWERS,
+    _SENDERS,
+    accounts.SCHEMA,
 )
 """The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
 number already run is stored as `view_steps` in the `meta` table."""

@@ -55,6 +55,7 @@ from context_node.jobs.backup.pages import (
     ShardReader,
     Want,
 )
+from context_node.jobs.backup.usage_rows import copy_usage
 from context_node.state.shard.file_state import HeldFile, split_chunks
 from context_node.storage.databases.rows import ContextRow, PolicyRow
 
@@ -343,6 +344,7 @@ class ShardCopy:
         self._reader = reader
         self._uploads = uploads
         self._base = base
+        self._usage = base.usage
         self._writer = LayerWriter(uploads)
         self._gone: list[int] = []
         """The database keys of the contexts that this incremental backup must not carry over from
@@ -364,7 +366,7 @@ class ShardCopy:
             return self._result
         layers = [*self._base.layers, list(self._writer.layer)]
         void = [*self._base.void, *self._replaced, *self._writer.cut, *self._corrupt]
-        return ShardBackup([layer for layer in layers if layer], void=void)
+        return ShardBackup([layer for layer in layers if layer], void=void, usage=self._usage)
 
     async def run(self) -> None:
         """Upload the shard's changes since the previous backup. Raises `BackupDamaged` if that
@@ -401,6 +403,9 @@ class ShardCopy:
         await self._writer.flush()
         layers = await without_contexts(uploads, self._base.layers, self._gone)
         layers = await with_few_layers(uploads, [*layers, self._writer.layer])
+        self._usage = (
+            await copy_usage(self._reader, uploads, self._usage) if start.has_usage else []
+        )
         end = await self._reader.state()
         self._result = ShardBackup(
             layers,
@@ -411,6 +416,7 @@ class ShardCopy:
             end.archive_id,
             void=list(self._corrupt),
             corrupt_files=[file for files in self._corrupt.values() for file in files],
+            usage=self._usage,
         )
         self.policies, self.share = end.policies, 1.0
         return end.erased_messages == start.erased_messages

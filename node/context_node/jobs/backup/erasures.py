@@ -24,6 +24,7 @@ from context_node.cluster.replication.shards import SYSTEM_SHARD
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.errors import BackupDamaged
 from context_node.jobs.backup.pages import BackupInput, Origin, ShardReader
+from context_node.state.shard.accounts import ERASE_USAGE, QUARTER_MS, Erased, UsageRow
 from context_node.state.shard.audit import (
     ERASE_MEMBER,
     EVENTS_MAX,
@@ -75,6 +76,8 @@ class KnownErasures:
     def __init__(self) -> None:
         self._by_subject: dict[str, set[_Record]] = {}
         self._has_members = False
+        self._usage: dict[str, set[tuple[str, int]]] = {}
+        """For each subject whose sums were erased: under which prefix, and when."""
         self.used_clusters: set[str] = set()
         """The ids of the clusters whose audit logs show that some of the data being restored was
         erased. Those audit logs must be restored too."""
@@ -82,6 +85,9 @@ class KnownErasures:
     def add(self, cluster_id: str, events: Iterable[AuditEvent]) -> None:
         for one in events:
             at_ms = max(one.at_ms, one.reached_ms + 1)
+            if one.action == ERASE_USAGE:
+                self._usage.setdefault(one.subject, set()).add((one.target, at_ms))
+                continue
             life = one.incarnation, one.created_at_ms
             record = _Record(cluster_id, *life, at_ms, one.seq, one.revision)
             self._has_members |= one.action == ERASE_MEMBER
@@ -114,6 +120,21 @@ class KnownErasures:
             for user in (known_users(meta) if self._has_members else ())
             if self._repeated(member_hash(context_id, user), meta, cluster_id, copied_at_ms)
         ]
+
+    def takes_usage(self, row: UsageRow, copied_at_ms: int) -> bool:
+        """Whether a sum of an account or a user was erased after its copy was made."""
+        if not self._usage:
+            return False
+        since_ms = max(copied_at_ms, row.quarter * QUARTER_MS)
+
+        def prefixes(erased: Erased) -> list[str]:
+            found = self._usage.get(erased.subject, ())
+            return [prefix for prefix, at_ms in found if at_ms >= since_ms]
+
+        if row.tenant in prefixes(Erased("", account=row.account)):
+            return True
+        of_users = *prefixes(Erased("", user=row.user)), *prefixes(Erased(""))
+        return not row.is_total and row.tenant.startswith(of_users)
 
     def _repeated(
         self, subject: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int

@@ -101,6 +101,8 @@ class ShardBackup(msgspec.Struct, frozen=True):
     corrupt_files: list[CorruptFile] = []
     """The attached files that this backup lacks in whole or in part, because they were corrupt in
     the cluster. Their contexts are otherwise complete."""
+    usage: list[StoredObject] = []
+    """The data files with the sums of accounts."""
 
 
 class Versions(msgspec.Struct, frozen=True):
@@ -201,6 +203,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         for shard in self.shards:
             for layer in shard.layers:
                 yield from layer
+            yield from shard.usage
 
 
 class _Envelope(msgspec.Struct):

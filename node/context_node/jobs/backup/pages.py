@@ -23,6 +23,7 @@ from context_node.jobs.backup.format import (
     Versions,
 )
 from context_node.state.api.patched_metadata import PatchedRow, row_bytes
+from context_node.state.shard.accounts import END_OF_TIME, UsageRow
 from context_node.state.shard.context import (
     SEQ_MASK,
     ContextMeta,
@@ -31,6 +32,7 @@ from context_node.state.shard.context import (
     rowid,
 )
 from context_node.state.shard.file_state import CHUNK_BYTES
+from context_node.storage import account_usage
 from context_node.storage.databases.audit import (
     OWN,
     RESTORED,
@@ -175,7 +177,14 @@ class EventsQuery(msgspec.Struct, frozen=True, tag="events"):
     is_restored: bool = False
 
 
-Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery
+class UsageQuery(msgspec.Struct, frozen=True, tag="usage"):
+    """A request for a page of the sums of accounts, from the quarter of an hour `first` on. Only a
+    shard that `has_usage` is sure to know it."""
+
+    first: Annotated[int, msgspec.Meta(ge=0, le=END_OF_TIME)]
+
+
+Query = StateQuery | ListQuery | RowsQuery | ArchivedQuery | FileQuery | EventsQuery | UsageQuery
 
 PageRequest = tuple[Number, Query, Annotated[int, msgspec.Meta(ge=0)] | None]
 """A request to read data from a shard for a backup: `(shard number, query, minimum Raft log index
@@ -193,6 +202,8 @@ class ShardState(msgspec.Struct, frozen=True):
     erased_messages: int
     """How many messages have been erased in this shard. A backup compares the count before and
     after copying, to detect erasures in between."""
+    has_usage: bool = False
+    """Whether it has sums of accounts."""
 
 
 class RowsResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -228,6 +239,9 @@ def read_page(connection: apsw.Connection, query: Query) -> bytes:
                     query.first, LISTED_MAX, RESTORED if query.is_restored else OWN
                 )
                 result = read_events(connection.execute(*events))
+            case UsageQuery():
+                rows = account_usage.query_of(connection)
+                result = account_usage.quarters_from(rows, query.first, LISTED_MAX)
             case ArchivedQuery():
                 result = []
             case FileQuery():
@@ -455,6 +469,9 @@ class ShardReader:
     async def events(self, first: int, *, is_restored: bool) -> list[NumberedEvent]:
         return await self._ask(EventsQuery(first, is_restored), tuple[int, list[NumberedEvent]])
 
+    async def usage(self, first: int) -> list[UsageRow]:
+        return await self._ask(UsageQuery(first), tuple[int, list[UsageRow]])
+
     async def _ask[Result](self, query: Query, kind: type[tuple[int, Result]]) -> Result:
         response = await self._input.ask(self._shard, query, self._index)
         self._index, result = msgspec.msgpack.decode(response, type=kind)
@@ -472,6 +489,7 @@ def _state(connection: apsw.Connection) -> ShardState:
         machine.archive_id,
         [PolicyRow(*row) for row in rows],
         machine.erased_messages,
+        bool(connection.execute(account_usage.HAS_ROWS).get),
     )
 
 

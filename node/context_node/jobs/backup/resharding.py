@@ -22,6 +22,7 @@ from context_node.jobs.backup.erasures import KnownErasures
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.format import BackupBatch, Manifest
 from context_node.jobs.backup.layers import read_batches, read_policies
+from context_node.jobs.backup.usage_rows import read_usage
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import ContextMeta, read_meta
 from context_node.state.shard.loads import (
@@ -152,6 +153,8 @@ async def plan_restore(
                     plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, erased))
             messages += meta.last_seq
             on_progress(messages)
+    async for _ in read_usage(destination, manifest):
+        pass  # Reading checks the hashes.
     return plan
 
 

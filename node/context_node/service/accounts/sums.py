@@ -151,7 +151,7 @@ class AccountSums(Operations):
             with store.reader() as reader:
                 return account_usage.sums(reader.query, scope, by, by_model)
 
-        if not account_usage.tenants_under(store.query, scope.prefix):
+        if account_usage.is_empty(store.query):
             return []
         rows: list[NamedRow] = await self.worker.run(read_many)
         return rows

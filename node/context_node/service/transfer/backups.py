@@ -49,6 +49,7 @@ from context_node.state.api.errors import (
 )
 from context_node.state.apply.loads import check_can_restore, has_same_settings, is_restoring
 from context_node.state.apply.long_windows import LARGE_PREAMBLE_BYTES
+from context_node.state.shard.accounts import RestoreUsage
 from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
 from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.state.shard.cluster_state import BackupRecord, NoteBackup
@@ -64,6 +65,7 @@ from context_node.state.shard.loads import (
     ShardRestore,
     restore_of,
 )
+from context_node.storage import account_usage
 from context_node.storage.databases.packing import pack
 from context_node.storage.disk import Worker
 from context_node.storage.errors import StorageError
@@ -263,6 +265,8 @@ class Backups(Operations):
         contexts restored so far are removed."""
         replica = await stored_replica(self.shards, shard)
         if replica.machine.restore.backup not in ("", CANCELLED):
+            if not account_usage.is_empty(replica.store.query):
+                accepted(await replica.propose(RestoreUsage(self.now_ms(), [], clears=True)))
             accepted(await replica.propose(BeginRestore(self.now_ms(), CANCELLED, 0)))
 
     @write(On.SHARD_LEADER)

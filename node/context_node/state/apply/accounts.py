@@ -103,6 +103,7 @@ def erase_usage(state: ShardState, command: EraseUsage) -> None:
         ERASE_USAGE,
         command.actor,
         command.erased.subject,
+        command.erased.prefix,
         reached_ms=state.reached_ms,
     )
     state.changes.audit.append((event, ""))

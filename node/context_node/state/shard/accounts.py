@@ -93,8 +93,10 @@ class Erased(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def subject(self) -> str:
-        """The name by which the audit trail knows it."""
-        return subject_hash(msgspec.json.encode(self).decode())
+        """The name by which the audit trail knows it. The prefix is the event's `target`."""
+        if self.account is not None:
+            return subject_hash(f"usage of account {self.account}")
+        return subject_hash("usage of users" if self.user is None else f"usage of user {self.user}")
 
 
 class EraseUsage(msgspec.Struct, frozen=True, array_like=True, tag="usage-erase/1"):
@@ -110,17 +112,9 @@ class RestoreUsage(msgspec.Struct, frozen=True, array_like=True, tag="usage-rest
 
     at_ms: int
     rows: list[UsageRow]
+    """Rows for quarters of an hour. Those for their days follow from them."""
     clears: bool = False
     """Whether to remove all of the shard's sums first."""
 
 
 UsageChange = Booking | Erased | RestoreUsage
-
-
-def erasures_of(row: UsageRow) -> list[Erased]:
-    """Return every erasure that takes a row."""
-    found = [Erased(row.tenant, account=row.account)]
-    if not row.is_total:
-        prefixes = [row.tenant[:length] for length in range(len(row.tenant) + 1)]
-        found += [Erased(prefix, user=user) for prefix in prefixes for user in (row.user, None)]
-    return found

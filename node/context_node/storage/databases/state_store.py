@@ -139,6 +139,8 @@ class StateStore:
         self.shard = shard
         self._options = options
         self._charged_days: set[int] = set()
+        self.changed_usage = account_usage.ChangedRows()
+        """The archiver removes what it has copied."""
         self._poison: StorageError | None = None
         self.corruption: StorageCorrupt | None = None
         """The first corruption that was found in this database; None if none was found."""
@@ -591,6 +593,7 @@ class StateStore:
             self._charged_days.update(each.at_ms // DAY_MS for each in changes.charges)
         if changes.usage:
             account_usage.write(self._database, changes.usage)
+            self.changed_usage.note(changes.usage)
         self._put_applied(flush.applied)
 
     def _put_applied(self, applied: Applied) -> None:

@@ -200,6 +200,8 @@ class Repair:
                 self.losses.append(f"Shard {self._old.shard} has lost records of erasures.")
             if not _copy_rows(source, target, "usage", "1"):
                 self.losses.append(f"Shard {self._old.shard} has lost totals of token usage.")
+            if not _copy_rows(source, target, "account_usage", "1"):
+                self.losses.append(f"Shard {self._old.shard} has lost sums of accounts.")
             _copy_contents(source, target)
             uploads = machine_record(self._old.applied().machine).uploads
             lost_loads = [

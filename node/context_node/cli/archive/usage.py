@@ -1,0 +1,31 @@
+"""The steps by which both kinds of restore bring back the sums of accounts."""
+
+from contextlib import aclosing
+
+import msgspec
+
+from context_node.cli.archive.uploader import MSGPACK
+from context_node.jobs.archive.owners import SHARDS_PER_OWNER
+from context_node.jobs.archive.reader import ArchiveReader
+from context_node.jobs.backup.usage_rows import RestoredUsage
+from contextstore import AsyncStore
+
+
+async def add_archived(
+    usage: RestoredUsage, archive: ArchiveReader, *, first_shard: int = 0, is_newer: bool = True
+) -> None:
+    """Add the archive's sums. If it `is_newer`, they take the place of a backup's."""
+    async with aclosing(archive.usage(first_shard)) as rows:
+        async for shard, row in rows:
+            owner = shard // SHARDS_PER_OWNER
+            source = owner + 1 if is_newer else owner - len(archive.cluster_ids)
+            # A predecessor's rows may lack any erasure that a later owner has not repeated.
+            copied_at_ms = archive.complete_ms if shard >= archive.first_shard else 0
+            usage.add([row], copied_at_ms, source)
+
+
+async def send_usage(client: AsyncStore, usage: RestoredUsage, *, clears: bool) -> None:
+    """Store the sums in the cluster. With `clears`, they replace all that it has."""
+    for part in usage.parts(clears=clears):
+        body = msgspec.msgpack.encode(part)
+        await client.request("POST", "/v1/cluster/restore/usage", body, content_type=MSGPACK)
