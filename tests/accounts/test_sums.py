@@ -118,6 +118,21 @@ async def test_a_waiting_question_is_paid_by_its_own_sender_and_account(tmp_path
         assert await used(one, "user", account="home") == {"bob": (1, 300)}
 
 
+@pytest.mark.parametrize(("account", "is_read"), [("acme", True), ("home", False)])
+async def test_a_running_turn_reads_a_follow_up_only_of_its_own_account(
+    tmp_path: Path, account: str, is_read: bool
+) -> None:
+    async with served(tmp_path) as one:
+        talk = Talk(one)
+        await talk.ask("a", account="acme")
+        await talk.write("a", MODEL.calls("", ["x"]))
+        await talk.ask("b and in blue", account=account)
+
+        told = await talk.write("a", MODEL.results({"x": "Done."}), window={"format": "openai"})
+
+    assert ("in blue" in str(told["window"])) == is_read
+
+
 async def test_a_late_report_replaces_the_estimate_of_its_own_sender(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         talk = Talk(one)

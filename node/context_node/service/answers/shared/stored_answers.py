@@ -141,7 +141,7 @@ class StoredAnswers:
         if not waiting:
             return ()
         asked = await self.message(turn.last.seq)
-        key = senders.batch_key(ref.context, asked.sender, "guard" in turn.checks)
+        key = senders.batch_key(ref.context, asked.sender, "guard" in turn.checks, turn.bill)
         if not (waiting := waiting[: senders.joining([*map(senders.joinable, waiting)], key)]):
             return ()
         # Somebody else's question may stand in between, although it no longer waits.
