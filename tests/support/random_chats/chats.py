@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Protocol
 
+from support.random_chats.billing import Billing
 from support.random_chats.call_reference import CallReference
 from support.random_chats.guard import Guard
 from support.random_chats.intruders import Intruders
@@ -64,6 +65,9 @@ class Site(Protocol):
         """Return a context's description. This draws no random number, so it shifts no seed. Only
         a site without faults needs this."""
 
+    async def post(self, path: str, body: Json) -> Any:
+        """Return the JSON of a response, in the same way."""
+
 
 @dataclass
 class References:
@@ -95,7 +99,7 @@ class RandomChat:
         self.people, self.staff, self.lives = People(self), Staff(self), Lives(self)
         self.intruders, self.provider = Intruders(self), Provider(self)
         self.lifetimes = Lifetimes(self)
-        self.guard = Guard(self)
+        self.guard, self.billing = Guard(self), Billing(self)
         self._name = name
         self._numbers = itertools.count(1)
         self._only_asks = seed % 5 == 3
@@ -111,7 +115,7 @@ class RandomChat:
         self._likes: dict[str, float] = {}
         self.workers.clear()
         self.calls.begin_epoch()
-        for actor in self.people, self.lives, self.guard:
+        for actor in self.people, self.lives, self.guard, self.billing:
             actor.begin_afresh()
 
     def new_references(self) -> References:
@@ -153,13 +157,14 @@ class RandomChat:
             self.reference.round.is_alone = len(chosen) == 1
             await together(chosen)
             await self.check()
+            await self.billing.check()
 
     def saved(self) -> Callable[[], None]:
         """Return a function that takes the chat back to now, as the restore of a backup does. The
         tools' effects and the people's decisions stay."""
         names = self.id, self.prefix
         family = {id: each.fork(each.turns.now) for id, each in self.family.items()}
-        restores = [self.people.saved(), self.lives.saved()]
+        restores = [self.people.saved(), self.lives.saved(), self.billing.saved()]
 
         def go_back() -> None:
             (self.id, self.prefix), self.family = names, family

@@ -186,6 +186,7 @@ class Lives:
         require("shared" not in missed, "NAMED", f"the erasure of {narrowed} gives {missed}")
         receipt = await chat.request("erase member", None, "POST", "/v1/erasures", body)
         require(receipt["complete"], "NAMED", f"the erasure of a member gives {receipt}")
+        chat.billing.note_erasure("bob")
         bobs = words_of(chat.references.requests.exchanges_of("bob", old))
         for id in [id for id in chat.family if id != chat.id]:
             before, after = await self._look_at(id)
@@ -205,6 +206,8 @@ class Lives:
             way = self._random.choice(ways)
             chat.seen[way.__name__] += 1
             await way()
+            await chat.billing.check()
+            await chat.billing.close_account()
         chat.begin_afresh()
         if self._random.random() < 0.3 and not chat.site.has_faults:
             await self._create()
@@ -216,6 +219,7 @@ class Lives:
     async def erase_owner(self) -> None:
         own = [id for id, origin in self._origins.items() if origin.owner == "ann"]
         await self._erase({"metadata": {"user": self._chat.user_id("ann")}}, own)
+        self._chat.billing.note_erasure("ann")
 
     async def _erase(self, selector: Json, ids: Collection[str]) -> None:
         receipt = await self._chat.call("POST", "/v1/erasures", selector)

@@ -7,7 +7,13 @@ StartRule = Literal["TWICE", "DUPLICATE", "UNAPPROVED", "INCOMPLETE", "EFFECTS"]
 CallRule = StartRule | Literal["RESULT", "CANCELLED", "LATE", "WAITING", "UNKNOWN"]
 RequestRule = Literal["ROLE", "OTHERS", "NAMED", "UNRELATED", "REFUSAL", "DUE"]
 WindowRule = Literal["RETURNED", "MISSING", "PINNED", "KEPT", "PASSAGES", "SENDER", "AUDIENCE"]
-Rule = TurnRule | CallRule | RequestRule | WindowRule | Literal["COPY", "RECORD", "LIFE", "GUARD"]
+Rule = (
+    TurnRule
+    | CallRule
+    | RequestRule
+    | WindowRule
+    | Literal["COPY", "RECORD", "LIFE", "GUARD", "USAGE"]
+)
 
 
 class Broken(AssertionError):

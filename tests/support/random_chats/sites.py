@@ -20,7 +20,9 @@ from support.machine.tokenizers import preload
 from support.machine.virtual_time import InlineWorker, run_virtually
 from support.nodes.clusters import TestCluster, cluster_admin, cluster_parts, until
 from support.nodes.in_process import Clock, NodeLife, options
+from support.random_chats.billing import EVER
 from support.random_chats.chats import RandomChat
+from support.random_chats.rules import require
 from support.random_chats.uses import uses_in
 
 
@@ -50,12 +52,15 @@ class OneNode:
         self._backups += 1
         destination, go_back = InstantDestination(), chat.saved()
         backup = await back_up(self._node.service, destination)
+        everyone = "/v1/accounts/usage", {"since": EVER, "by": "user"}
+        backed_up = await self.post(*everyone)
         for _ in range(self._random.choice((0, 5, 15))):
             await chat.play_round()
         await chat.finish()
         await self.kill()
         await self.start()
         await restore(self._node.service, destination, backup)
+        require(await self.post(*everyone) == backed_up, "USAGE", "a restore changes the sums")
         go_back()
         chat.seen["restore"] += 1
         if self._random.random() < 0.5:
@@ -80,6 +85,11 @@ class OneNode:
 
     async def peek(self, id: str) -> Any:
         return (await self._http.send("GET", f"/v1/contexts/{id}", None, None))[1]
+
+    async def post(self, path: str, body: Any) -> Any:
+        status, response = await self._http.send("POST", path, body, None)
+        self.used.update(uses_in("POST", path, body) if status < 300 else ())
+        return response
 
     async def disturb(self) -> None:
         if (dice := self._random.random()) < 0.01:

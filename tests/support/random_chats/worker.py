@@ -184,6 +184,7 @@ class Worker:
     def _begin_body(self, only_waits: bool) -> Json:
         body = {"token": self._token, "answer": self._output.first_form(), **self._request}
         body |= self._options | self._settings() | self._declared
+        body |= self._chat.billing.terms(self._request)
         if self._person and self._chat.happens("owners", 0.2):
             body["owner"] = self._chat.user_id(self._person)
         if only_waits and self._chat.happens("follows", 0.2):
@@ -356,7 +357,8 @@ class Worker:
 
     async def _answer(self) -> None:
         word, reason = self._say("a"), self._random.choice(("stop",) * 6 + ("length",))
-        body = {"messages": self._output.answer(self._text + word), "finish_reason": reason}
+        messages = self._chat.billing.served(self._output.answer(self._text + word))
+        body = {"messages": messages, "finish_reason": reason}
         ending = "completed" if reason == "stop" else "length"
         if self._chat.happens("endings", 0.1):  # A writer may also name the ending itself.
             body["ending"] = ending = self._random.choice(("completed", "length"))
@@ -444,6 +446,8 @@ class Worker:
     async def _hand_in(self) -> None:
         shown = self._shown and [each | {"open": bool(self.running)} for each in self._shown]
         self._shown = None
+        if shown and not self.running:  # Its provider has reported the usage in time.
+            shown = self._chat.billing.served(shown)
         await self._write({"ending": "stopped", "messages": shown})
         if not self.running:
             self._leave()
@@ -471,6 +475,8 @@ class Worker:
             messages[0]["content"][:0] = DECLINED
         self._text, self._shown, self._window = "", None, None
         self._show_steps(messages)
+        if not isinstance(self._output, AiSdk):  # Its one message gets the usage at the end.
+            messages = self._chat.billing.served(messages)
         body = {"messages": messages, "finish_reason": reason}
         ids = [call.id for call in calls if call.arguments == WHOLE and not call.needs_approval]
         starts_now = self._holds_calls and len({*ids}) == len(calls) and self._random.random() < 0.3
@@ -672,6 +678,7 @@ class Worker:
                 key=key,
             )
             responses.append(told)
+            chat.billing.note(body, told, self._person, self.writer)
             for listed in told.get("undecided", ()) if told.get("state") == "paused" else ():
                 call = chat.calls.calls[listed["name"]]
                 call.id, call.was_paused = listed["id"], True
