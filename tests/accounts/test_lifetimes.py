@@ -101,6 +101,7 @@ async def test_a_user_who_deletes_chats_keeps_their_usage(tmp_path: Path) -> Non
         await arrange(one)
 
         await erase(one, "ann", prefix="chat-2")  # She has other chats.
+        await erase(one, "bob", prefix="chat-2")  # He is a member of another.
         await erase(one, "ann", keep_usage=True)
 
         assert await one.ids() == set()
