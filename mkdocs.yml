@@ -59,6 +59,7 @@ nav:
       - Contexts and branches: api/contexts.md
       - Messages and files: api/messages.md
       - Turns: api/turns.md
+      - Accounts and limits: api/accounts.md
       - Streams and pages: api/streams.md
   - Operate:
       - Install on Kubernetes: operating/install.md

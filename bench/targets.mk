@@ -17,6 +17,9 @@ bench-growth: setup-optimized ## Compare a letter of a long answer with one of a
 bench-members: setup-optimized ## Time a user's list beside 2,000 large chats, and the erasure of a member with ten times the messages (2 min; ARGS="--ref COMMIT")
 	$(BIN)/python bench/node/members.py $(ARGS)
 
+bench-accounts: setup-optimized ## Compare a turn with an account or limits with a plain one, read a month of 10,000 users, and kill a limit's gate (3 min; ARGS=turns, month or failover)
+	$(BIN)/python bench/node/accounts.py $(ARGS)
+
 bench-tabs: setup-optimized ## Compare what opening a long chat and holding idle tabs cost with 0.4, and kill a node that has 20,000 tabs (8 min; ARGS="open photos" for some parts; ARGS="--ref COMMIT")
 	$(BIN)/python bench/tabs/tabs.py $(ARGS)
 

@@ -6,6 +6,7 @@ A node keeps its data directory and its peer port over restarts, except after `w
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -225,3 +226,22 @@ class TestCluster:
         """Stop all live nodes."""
         for node in self.alive:
             await node.stop()
+
+
+async def spread_leaders(cluster: TestCluster) -> None:
+    """Let the nodes lead the shards in turn."""
+
+    async def is_spread() -> bool:
+        is_done = True
+        for shard, node in zip(
+            range(cluster.nodes[0].options.shards), itertools.cycle(cluster.nodes)
+        ):
+            if (leader := await cluster.leader(shard)) is not node:
+                is_done = False
+                with suppress(ApiError):
+                    await cluster_admin(leader).transfer_leader(
+                        shard, cluster_parts(node).members.number
+                    )
+        return is_done
+
+    await until(is_spread)
