@@ -185,7 +185,7 @@ groups:
       summary: '{{ $value }} shards are under-replicated, though all nodes are reachable.'
       runbook_url: http://127.0.0.1:4000/runbook#shards-are-under-replicated
   - alert: ContextStoreRequestsFailing
-    expr: max by (namespace, job) (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*",status="5xx"}[5m])) / (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|takeovers|erasures|export).*"}[5m])) > 0) or sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live",status="5xx"}[5m])) / (sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live"}[5m])) > 0)) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
+    expr: max by (namespace, job) (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|accounts|takeovers|erasures|export).*",status="5xx"}[5m])) / (sum by (namespace, job) (rate(contextstore_http_requests_total{route=~"/v1/(contexts|policies|key|search|profile|usage|accounts|takeovers|erasures|export).*"}[5m])) > 0) or sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live",status="5xx"}[5m])) / (sum by (namespace, job, route) (rate(contextstore_http_requests_total{route="/v1/live"}[5m])) > 0)) > 0.05 and on (namespace, job) contextstore_ready unless on (namespace, job) min by (namespace, job) (contextstore_shards_leaderless) > 0
     for: 5m
     labels:
       severity: critical
@@ -208,6 +208,14 @@ groups:
     annotations:
       summary: One request in 100 takes more than {{ $value | humanizeDuration }}.
       runbook_url: http://127.0.0.1:4000/runbook#requests-are-slow
+  - alert: ContextStoreLimitsUnchecked
+    expr: sum by (namespace, job) (increase(contextstore_limit_checks_total{outcome="unchecked"}[15m])) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: Questions were decided without all the sums that their limits need.
+      runbook_url: http://127.0.0.1:4000/runbook#limits-are-not-fully-checked
   - alert: ContextStoreTenantNearStorageLimit
     expr: max_over_time(sum by (namespace, job, key) (contextstore_key_storage_bytes)[5m:1m]) / max by (namespace, job, key) (contextstore_key_storage_limit_bytes) > 0.9
     for: 10m
