@@ -3,6 +3,7 @@
 from typing import Final
 
 from context_node.state.api.patched_metadata import PatchedRow
+from context_node.state.shard.accounts import Counts, UsageRow
 from context_node.storage.databases.rows import ContextRow, PolicyRow
 
 COPIED_COLUMNS: Final = {
@@ -16,6 +17,7 @@ COPIED_COLUMNS: Final = {
     "policies": PolicyRow._fields,
     "file_holders": ("ordinal", "digest", "record"),
     "file_chunks": ("digest", "number", "data"),
+    "account_usage": (*UsageRow._fields[:-1], *Counts._fields),
 }
 """What a backup has of a state database, by table. A test compares this with the schema."""
 
