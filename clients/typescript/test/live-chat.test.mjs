@@ -29,7 +29,7 @@ const tools = {
  */
 async function openTab(context, chat, model, status = 200, formTools = []) {
   /** `cut` breaks the response to the newest question off. Requests wait for `delay`. */
-  const network = { isDown: false, cut: () => {}, delay: Promise.resolve() };
+  const network = { isDown: false, cut: () => {}, delay: Promise.resolve(), limits: [] };
   /** @type {typeof globalThis.fetch} */
   const fetch = async (url, init) => {
     const request = new Request(`http://page${url}`, init);
@@ -39,7 +39,10 @@ async function openTab(context, chat, model, status = 200, formTools = []) {
     if (request.method === "GET") return follow(chat, request, { limit: 4 });
     if (request.method === "DELETE") return stop(chat);
     const ask = (/** @type {any} */ window) => streamText({ model, onError() {}, ...window });
-    const response = await respond(chat, await request.json(), ask, { tools });
+    const response = await respond(chat, await request.json(), ask, {
+      tools,
+      limits: network.limits,
+    });
     const wire = new TransformStream({
       start: (each) => void (network.cut = () => each.error(new TypeError("network error"))),
     });
@@ -313,6 +316,20 @@ test("a question that was not sent stays, until it is sent or discarded", async 
   tab.current.discard(hello.id);
   await tab.shows(["at eight", "For how many?", "A table for six", "Booked."]);
   assert.deepEqual(tab.current.unsent, []);
+});
+
+test("a question above a limit stays, and the reason is the error", async (context) => {
+  const tab = await openTab(context, newChat(), mockModel(["Booked."]));
+  tab.network.limits = [{ answers: 0, per: "day" }];
+
+  await tab.current.sendMessage({ text: "A table for six" });
+
+  await until(() => tab.current.unsent.length === 1);
+  await tab.shows(["A table for six"], "error");
+  assert.equal(tab.current.error.message, "You have reached your limit of 0 answers.");
+  tab.network.limits = [];
+  await tab.current.regenerate();
+  await tab.shows(["A table for six", "Booked."]);
 });
 
 test("a question whose check is late is unsent, and does not leave later", async (context) => {
