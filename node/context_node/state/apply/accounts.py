@@ -109,22 +109,6 @@ def erase_usage(state: ShardState, command: EraseUsage) -> None:
     state.changes.audit.append((event, ""))
 
 
-def forget_payer(meta: ContextMeta, user: str) -> None:
-    """Take an erased member's id out of the bills of a context. Their accounts still pay."""
-
-    def without(bill: Bill) -> Bill:
-        return replace(bill, user=None) if bill.user == user else bill
-
-    for opened in meta.opened:
-        if opened.tab is not None:
-            opened.tab = replace(opened.tab, bill=without(opened.tab.bill))
-    if (turn := meta.turn) is not None:
-        dropped = [
-            replace(asked, bill=asked.bill and without(asked.bill)) for asked in turn.dropped
-        ]
-        meta.turn = replace(turn, bill=turn.bill and without(turn.bill), dropped=tuple(dropped))
-
-
 def _bill_of(change: TurnChange | None, former: OpenMessage | None) -> Bill | None:
     """Return the bill of the newest turn, unless the message belongs to an earlier one."""
     if change is None:

@@ -1,6 +1,5 @@
 """Applies the commands that change a context's members. Only feature level 7 has them."""
 
-from context_node.state.apply.accounts import forget_payer
 from context_node.state.apply.checks import check_active
 from context_node.state.shard.commands import AddMembers, EraseMember, RemoveMembers
 from context_node.state.shard.context import Context
@@ -43,7 +42,6 @@ def forget_member(state: ShardState, command: EraseMember) -> Event:
     # Whoever was invited again during the erasure may have written again.
     if not members.get(MEMBER + command.user) or command.actor.cause == "restore":
         erase_member(context.meta, command.user)
-        forget_payer(context.meta, command.user)
     event = _note_change(state, context)
     state.record_member_erasure(context, command.actor, command.user)
     return event

@@ -3,6 +3,9 @@
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
+from context_node.state.api.accounts import Bill
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.members import (
     MEMBER,
@@ -40,3 +43,20 @@ def erase_member(meta: ContextMeta, user: str) -> None:
     members.pop(MEMBER + user, None)
     # What the others have repeated must not begin to feed their other chats.
     store_members(meta, fields | {OPT_OUT_KEY: False}, members)
+    _forget_payer(meta, user)
+
+
+def _forget_payer(meta: ContextMeta, user: str) -> None:
+    """Take an erased member's id out of the bills of a context. Their accounts still pay."""
+
+    def without(bill: Bill) -> Bill:
+        return replace(bill, user=None) if bill.user == user else bill
+
+    for opened in meta.opened:
+        if opened.tab is not None:
+            opened.tab = replace(opened.tab, bill=without(opened.tab.bill))
+    if (turn := meta.turn) is not None:
+        dropped = [
+            replace(asked, bill=asked.bill and without(asked.bill)) for asked in turn.dropped
+        ]
+        meta.turn = replace(turn, bill=turn.bill and without(turn.bill), dropped=tuple(dropped))
