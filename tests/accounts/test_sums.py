@@ -7,9 +7,11 @@ import pytest
 
 from context_node.state.shard.ledger import DAY_MS
 from context_windows.window.items import timestamp
-from support.api.account_calls import EVER, answered, begin, billed, limit, usage, used
+from support.api.account_calls import EVER, answered, begin, billed, limit, question, usage, used
 from support.api.turn_calls import MODEL, Talk
 from support.backups.moves import previous_level
+from support.compactors.compacting_node import compacting_node
+from support.compactors.endpoints import chat, endpoint, json_responder
 from support.nodes.in_process import Clock, served
 
 MIDNIGHT_MS = 20_000 * DAY_MS
@@ -209,3 +211,25 @@ async def test_an_account_needs_the_finalized_upgrade(tmp_path: Path) -> None:
 
     assert begun.status == 422
     assert "finalize" in begun.json["message"]
+
+
+async def test_a_summary_counts_for_the_newest_turn(tmp_path: Path) -> None:
+    reported = {"usage": {"prompt_tokens": 400, "completion_tokens": 9}}
+    async with (
+        endpoint(json_responder(chat("") | reported)) as model,
+        compacting_node(tmp_path, backoff_s=60) as node,
+    ):
+        await node.policy("summarize", {"endpoint": model.url, "model": "small"})
+        await node.context("c")
+        for account in "earlier", "acme":
+            body = {"token": account, "message": question(account), "account": account}
+            await node.api.call("POST", "/v1/contexts/c/turns", body)
+            answer = {"messages": MODEL.answer("Yes.")}
+            await node.api.call("POST", f"/v1/contexts/c/turns/{account}/messages", answer)
+        await node.talk("c", 16)
+        await node.failed("c")  # An empty summary is of no use, but it is billed.
+
+        found = await node.api.call("POST", "/v1/accounts/usage", {"since": EVER, "by": "account"})
+
+    rows = [(row["name"], row["answers"], row["tokens"]) for row in found.json["rows"]]
+    assert rows == [("acme", 1, 409), ("earlier", 1, 0)]
