@@ -7,6 +7,8 @@ from typing import Any
 import asyncpg
 import pytest
 
+from context_node.jobs.archive.owners import SILENT_MS
+from context_node.state.shard.accounts import QUARTER_MS, Counts, UsageRow
 from context_node.state.shard.ledger import DAY_MS
 from support.api.account_calls import answered, begin, billed, limit, question, usage, used
 from support.api.turn_calls import Talk
@@ -169,7 +171,7 @@ async def test_the_archive_bills_the_sender_and_follows_erasures(
 
 
 @pytest.mark.slow
-async def test_the_archive_extends_the_sums_of_a_backup(
+async def test_the_archive_extends_a_backup_and_then_has_each_sum_once(
     tmp_path: Path, postgres: PostgresServer
 ) -> None:
     dsn, folder = await new_database(postgres), tmp_path / "backups"
@@ -183,10 +185,27 @@ async def test_the_archive_extends_the_sums_of_a_backup(
         await erase(old, "bob")
         await archived.archived()
         expected = await reports(old)
-    async with served(tmp_path / "new", old.clock, shards=3) as new:
+    old.clock.now_ms += 2 * SILENT_MS
+    async with served(tmp_path / "new", old.clock, shards=3, archive=ARCHIVE) as new:
         await command(new, "backup", "restore", folder, CONTEXTSTORE_ARCHIVE_POSTGRES=dsn)
 
         assert await reports(new) == expected
+        async with archiving(new.node, dsn, tail_keep=None) as archived:
+            await answered(Talk(new), "d")
+            await new.ask("POST", "/accounts/erasures", {"account": "home"})
+            await archived.archived()
+        assert await view(dsn, "account") == await used(new, "account") == {"acme": (6, 572)}
+
+
+async def test_a_cancelled_restore_leaves_no_sums(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        row = UsageRow(1, 1, "", "", "acme", one.clock() // QUARTER_MS, "m", Counts(answers=1))
+        await one.node.service.backups.begin_restore("backup/cluster/2", [])
+        await one.node.service.account_sums.restore_usage(0, [row], True)
+
+        await one.ask("DELETE", "/cluster/restore")
+
+        assert await used(one, "account") == {}
 
 
 @pytest.mark.slow
