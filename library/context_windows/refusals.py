@@ -53,13 +53,20 @@ _CEILING = re.compile(
 _PARAMETER = re.compile(
     r"(?:unsupported|unrecognized|unknown|missing required) (?:request )?"
     r"(?:parameter|value|argument|name|field|model)|extra inputs are not permitted"
-    r"|api[ _]?key|credit balance|billing|model.{0,80}(?:not found|does not exist)"
+    r"|billing|model.{0,80}(?:not found|does not exist)"
     r"|\b(?:temperature|top_[pk]|max_\w{0,12}tokens|tool_choice|response_format|tools[.\[]\d)",
     re.IGNORECASE,
 )
+_KEY = re.compile(r"api[ _]?key|credit balance", re.IGNORECASE)
+_INPUT = re.compile(
+    r"\b(?:input|text|prompt|request|payload|conversation|message|document)s?\b", re.IGNORECASE
+)
+_SIZE = re.compile(r"\b(?:tokens?|length|size|fits?|short\w*|long|large|big)\b", re.IGNORECASE)
+_PERIOD = re.compile(r"rate.?limit|per (?:sec|min|hour|day|month)|\b[TR]P[MD]\b", re.IGNORECASE)
+_CONTEXT = re.compile(r"context (?:length|size|window)", re.IGNORECASE)
 _CONTENT_FIELDS = "messages", "input", "prompt", "contents", "url", "image", "file"
 _LISTS = "messages", "input"
-_NO_FIELD = "", "None", "null"
+_NO_FIELD = "", "body", "request", "None", "null"
 """Older releases of LiteLLM write a missing value as text."""
 _FILTERED = re.compile(
     r"moderat|flagged|filtered|content.(?:filter|policy|management)|usage polic|invalid_prompt"
@@ -78,11 +85,12 @@ _FILE = re.compile(r"image|\bfile|\burl|download|\bpdf|document\b|audio|video", 
 _MEDIUM = (
     r"(?<![\w/-])(?:image|picture|file(?! or directory)|pdf|document|audio|video|upload|attachment"
     r"|vision|multi-?modal)(?:s|_url|_id|_uri)?(?![\w/-])"
+    r"|(?<![\w/-])(?:image|audio|video)/[\w.+-]+(?![\w/])|application/pdf"
 )
-"""A word for a file, unless it is a part of a path or of a model's name."""
+"""A word or a media type for a file, unless it is a part of a path or of a model's name."""
 _NOT_TAKEN = (
     r"(?:(?:\bnot|n't|\bno|\bonly)\b.{0,30}\b(?:support|accept|enabled)|unsupported|\bnot an? "
-    r"|unknown variant|at most 0|missing data required)"
+    r"|unknown variant|at most 0|missing data required|unknown field|not permitted)"
 )
 _NOT_THERE = (
     r"(?:not (?:be )?found|not exist|no such|no longer|expired|deleted|missing"
@@ -90,7 +98,7 @@ _NOT_THERE = (
     r"(?:find|fetch|download|load|access|retriev))"
 )
 _UNSUPPORTED_FILE, _MISSING_FILE = (
-    re.compile(f"{_MEDIUM}.{{0,80}}{fault}|{fault}.{{0,40}}{_MEDIUM}", re.IGNORECASE)
+    re.compile(f"(?:{_MEDIUM}).{{0,80}}{fault}|{fault}.{{0,40}}(?:{_MEDIUM})", re.IGNORECASE)
     for fault in (_NOT_TAKEN, _NOT_THERE)
 )
 _EXPIRED_FILE = re.compile(r"permission to access the File ([\w-]+)")
@@ -159,7 +167,8 @@ class Reading(NamedTuple):
     def may_be_size(self) -> bool:
         """Whether the request may have been too large, although the error has no known words for
         that. Such an error may well mention pictures or documents."""
-        is_vague = self.reason == "file" and not _blames_file(_LINK.sub("", self.text))
+        words = _LINK.sub("", self.text)
+        is_vague = self.reason == "file" and (_hints_at_size(words) or not _blames_file(words))
         return self.status in (400, 422) and (self.reason == "unknown" or is_vague)
 
     def names(self, link: str) -> bool:
@@ -178,7 +187,9 @@ def read_refusal(status: int, text: str) -> Reading:
     status = error.status if status == 200 else status
     if sizes := _sizes(status, error):
         is_about_ceiling = not error.is_about_messages or _CEILING.search(error.words)
-        if status in (401, 402) or status >= 500 or (is_about_ceiling and not sizes.prompt_tokens):
+        # Self-hosted servers report any error as 500.
+        is_outage = status > 500 or (status == 500 and not _CONTEXT.search(error.words))
+        if status in (401, 402) or is_outage or (is_about_ceiling and not sizes.prompt_tokens):
             return Reading(status, None, None, error.text)
         reason: Reason | None = "bytes" if status == 413 and not sizes.limit else "tokens"
     else:
@@ -282,22 +293,33 @@ def _other_reason(status: int, error: _Error) -> Reason | None:
         return "filter"
     if status == 200 and finish_reason == "OTHER":  # Gemini blocks some prompts without a reason.
         return "unknown"
-    if _RATE.search(error.words):
+    # Such an error may advise a lower `max_tokens`, or name a plan's quota.
+    may_be_size = status in (400, 422) and _hints_at_size(error.words)
+    if _RATE.search(error.words) and not may_be_size:
         return None
     if status == 413:
         return "bytes"
     if status == 403 and _EXPIRED_FILE.search(error.text):
         return "file"
+    if _KEY.search(error.words):
+        return None
     is_about_parameter = not error.is_about_messages or _PARAMETER.search(error.words)
     if status in (200, 400, 403, 422) and _FILTERED.search(error.words):
         return None if is_about_parameter else "filter"
-    if status in (200, 401, 402, 407, 429) or is_about_parameter:
+    if status in (200, 401, 402, 407, 429):
         return None
     if _blames_file(error.words):  # Servers use any status for this, even 404 and 500.
         return "file"
-    if status not in (400, 422):
+    if status not in (400, 422) or (is_about_parameter and not may_be_size):
         return None
     return "file" if _FILE.search(error.words) else "unknown"
+
+
+def _hints_at_size(words: str) -> bool:
+    """Whether it speaks of the input and of a size, but not of a rate or of the answer's size."""
+    if _PERIOD.search(words) or _CEILING.search(words):
+        return False
+    return bool(_INPUT.search(words) and _SIZE.search(words))
 
 
 def _blames_file(words: str) -> bool:

@@ -274,6 +274,42 @@ def test_an_error_that_other_messages_would_not_mend(status: int, body: Any) -> 
     assert (reading.reason, reading.sizes) == (None, None)
 
 
+@pytest.mark.parametrize(
+    "error",
+    [
+        {"message": "Your text does not fit. Shorten it or lower max_tokens."},
+        {"message": "Input is over the 10000 token cap of your plan. See billing."},
+        {"message": "Payload rejected", "param": "body"},
+        {"message": "This is over the per-request token quota."},
+        {"message": "This model does not support documents over 10000 tokens."},
+    ],
+)
+def test_other_words_do_not_hide_that_an_error_may_be_about_the_size(error: Any) -> None:
+    assert read_refusal(400, json.dumps({"error": error})).may_be_size
+
+
+def test_a_self_hosted_server_may_report_a_full_context_as_its_own_error() -> None:
+    text = "the input length exceeds the context length"
+
+    assert [read_refusal(status, text).reason for status in (500, 503)] == ["tokens", None]
+
+
+@pytest.mark.parametrize(
+    ("status", "error"),
+    [
+        (415, {"message": "Unsupported media type: image/webp"}),
+        (400, {"message": "Unsupported value: 'image_url' is not supported with this model."}),
+        (400, {"message": "messages.2.content.1.image_url: Extra inputs are not permitted"}),
+        (400, {"message": "unknown field `image_url`, expected `text`"}),
+        (400, {"message": "This model does not support image input.", "param": "model"}),
+    ],
+)
+def test_a_file_is_suspect_also_if_its_error_sounds_like_one_about_a_parameter(
+    status: int, error: Any
+) -> None:
+    assert read_refusal(status, json.dumps({"error": error})).is_unsupported
+
+
 def test_a_limit_on_bytes_says_nothing_about_a_models_tokens() -> None:
     assert too_long(413, "413 Request Entity Too Large") is None
 
