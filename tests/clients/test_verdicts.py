@@ -2,6 +2,7 @@
 
 import json
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -76,8 +77,9 @@ def test_a_wrapped_verdict_counts_in_any_function(chat: Context, where: str) -> 
     assert "Question 1" not in seen_in(later.windows[0])
 
 
-def test_a_guard_that_returns_its_verdict_fails_the_answer(chat: Context) -> None:
-    answer = chat.respond(question(1), model := Model(), guard=lambda _: False).result()
+@pytest.mark.parametrize("returned", [False, "It is spam.", {"flagged": True}])
+def test_a_guard_that_returns_its_verdict_fails_the_answer(chat: Context, returned: object) -> None:
+    answer = chat.respond(question(1), model := Model(), guard=lambda _: returned).result()
 
     assert (answer.ending, type(answer.error), model.windows) == ("failed", TypeError, [])
 
@@ -106,3 +108,25 @@ def test_a_verdict_waits_for_the_store(tmp_path: Path, caplog: pytest.LogCapture
 
     assert (shown["parts"], shown["metadata"]["error"]) == ([], "No.")
     assert "was not stored" not in caplog.text
+
+
+def test_a_verdict_that_ask_has_swallowed_withdraws_its_last_words(chat: Context) -> None:
+    def ask(window: object) -> str:
+        with suppress(Withdrawn):
+            raise Withdrawn("No.")
+        return "Rude."
+
+    answer = chat.respond(asking("Well?"), ask).result()
+
+    assert isinstance(answer.error, Withdrawn) and "Rude" not in str(chat.window("openai").messages)
+
+
+def test_a_verdict_in_another_chat_stays_there(store: Store, chat: Context) -> None:
+    def reject(message: object) -> None:
+        raise Rejected("No.")
+
+    def ask(window: object) -> str:
+        inner = store.context(f"{chat.id}-inner").respond(asking("Bad"), ask, guard=reject)
+        return type(inner.result().error).__name__
+
+    assert chat.respond(asking("Well?"), ask).result().text == "Rejected"

@@ -247,9 +247,11 @@ test("two quick questions share a turn, and the guard gets each", async () => {
 });
 
 test("a guard that returns its verdict fails the answer", async () => {
-  const { page, requests } = await send(newChat(), "Hello", { guard: () => false }).ended;
+  for (const verdict of [false, "It is spam.", { flagged: true }]) {
+    const { page, requests } = await send(newChat(), "Hello", { guard: () => verdict }).ended;
 
-  assert.deepEqual([requests(), page.status], [[], "error"]);
+    assert.deepEqual([requests(), page.status], [[], "error"]);
+  }
 });
 
 test("a wrapped verdict leaves the page at once, and waits for the store", async () => {

@@ -4,7 +4,7 @@
 """
 
 import inspect
-from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
@@ -209,6 +209,7 @@ def take_steps(job: Job) -> Generator[Work, Any]:
 
 def _take_steps(job: Job) -> Generator[Work, Any]:
     turn, asked = job.turn, 0
+    made_verdicts.set(None)  # If a tool of another answer has begun this one, they are not its own.
     turn.may_start_early = job.run_tool is not None and not callable(job.needs_approval)
     yield from _check(job)
     passages = yield from _give_passages(job)
@@ -259,7 +260,7 @@ def _verdict_on(job: Job, entry: JsonObject) -> Generator[Work, Any, Withdrawn |
             raise
         return verdict
     # A guard that returns its verdict would otherwise let everything pass.
-    if isinstance(result, bool | Exception | Generator | AsyncGenerator):
+    if result is not None:
         raise TypeError("A guard raises Rejected to refuse a message, and otherwise returns None.")
     return None
 
@@ -296,6 +297,8 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     output = Output(turn, job.read, window, runs_tools)
     try:
         whole = yield AskModel(window, output)
+        if (verdict := caught_verdict()) is not None:
+            raise verdict
         yield output.finish(whole)
     except AskAgain:
         return False

@@ -14,7 +14,7 @@ export interface UserMessage extends Pick<Message, "parts" | "seq" | "id" | "met
   text: string;
 }
 
-export type Guard = (message: UserMessage) => unknown;
+export type Guard = (message: UserMessage) => void | PromiseLike<void>;
 
 /** Makes one of the turn's writes. It resolves to undefined if the answer has ended. */
 type Write = (body: object) => Promise<Step | undefined>;
@@ -66,7 +66,7 @@ export class Checks {
       if (listed.check === "passages") return void (await findPassages(this.app.passages, text));
       const result = await this.app.guard!({ text, parts, seq, id, metadata });
       // A guard that returns its verdict would otherwise let everything pass.
-      if (typeof result !== "boolean" && !(result instanceof Error)) return undefined;
+      if (result === undefined || result === null) return undefined;
     } catch (error) {
       const verdict = verdictIn(error);
       if (verdict) return verdict;
