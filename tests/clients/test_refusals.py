@@ -249,7 +249,8 @@ def test_a_question_that_waits_is_rejected_alone(chat):
 
     answer = chat.respond(question(1), model, run_tool=reject_meanwhile).result()
 
-    assert (answer.ending, replies[0].result().ending) == ("completed", "stopped")
+    rejected = replies[0].result()
+    assert (answer.ending, rejected.ending, str(rejected.error)) == ("completed", "failed", "No.")
     assert not any("Forbidden" in seen_in(each) for each in model.windows)
 
 

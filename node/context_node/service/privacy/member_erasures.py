@@ -135,7 +135,7 @@ class MemberErasures:
         """Return the forks that have a member's messages without naming the member. Only release
         0.6 has made such forks, so a fork with an ancestry has none of its own."""
         found = list[str]()
-        if view.ancestry is None or not view.ancestry.ancestors:
+        if not (view.ancestry and view.ancestry.ancestors):
             with suppress(ContextNotFound):
                 reach = await self.descendants.find(view.id, selector.prefix)
                 reach.require_complete()
