@@ -27,6 +27,13 @@ def test_a_message_is_hidden_by_its_id_and_shown_by_its_seq(told: Context) -> No
         told.hide("rain")
 
 
+def test_a_note_among_the_staff_is_no_answer_to_a_hidden_question(told: Context) -> None:
+    told.hide("sun")
+    told.append({"role": "assistant", "content": "Call them.", "metadata": {"audience": "none"}})
+
+    assert told.withdraw("sun", "No.") == [3]
+
+
 def test_a_model_cannot_look_up_cleared_messages_until_that_is_undone(told: Context) -> None:
     told.clear(through="tea")
     assert (seen(told), told.info().cleared_seq) == ([3], 2)

@@ -21,8 +21,8 @@ pytestmark = pytest.mark.generated
 
 ROUNDS = 150
 
-QUICK_SEEDS = 14, 24, 31, 43, 56, 57, 91
-"""Those of `make test`. They were chosen to reach the most branches of the code of turns."""
+QUICK_SEEDS = 16, 20, 26, 42, 60, 64, 67
+"""Those of `make test`. They were chosen to use every route and the most kinds of request."""
 
 SPARE_SEEDS = range(12)
 """These are played too if a change of the actions makes another seed miss what it had."""

@@ -156,7 +156,10 @@ class RequestReference:
                 return False
             if named.question:
                 is_own = message.question == named.question
-                return is_own or self._answers(message, named.question, new)
+                # The staff's first reply answers each question that had no answer.
+                is_reply = bool(of_kind(message.words, "s")) and named.seq < message.seq
+                is_reply = is_reply and not _is_answered(named, message, new)
+                return is_own or is_reply or self._answers(message, named.question, new)
             if message.question:
                 # A reply of the staff answers the last question before it.
                 asked = [at.question for at in new.path(named.seq) if at.question]

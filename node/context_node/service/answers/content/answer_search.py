@@ -11,6 +11,7 @@ from context_node.state.api.answers import Ending
 from context_node.state.api.marks import Outcome
 from context_node.state.api.turns import Decision
 from context_node.state.shard.turns import Question, Turn
+from context_windows.messages.audience import audience_of
 from context_windows.messages.parts import CALL, CALL_AND_RESULT, part_kind
 
 MESSAGES_MAX, MESSAGES_BYTES_MAX = 200, 8 << 20
@@ -154,6 +155,8 @@ class Search:
         asked = self.questions.get(id) or self.questions.get(id.partition(" ")[0])
         if asked is None and name in self.questions:
             asked = self.hidden.get(id)
+        if name is None and audience_of(message.role, message.metadata) == "none":
+            return  # A note among the staff answers nothing, not even a hidden question.
         if name is None and message.is_hidden and not self.question.is_hidden:
             self.hidden[message.name] = Question(message.seq, message.name)
             return  # No model reads it, so it is neither a question nor an answer.
