@@ -115,6 +115,37 @@ def test_a_retry_goes_on_after_the_finished_step(app: App, chat: Context) -> Non
     assert (app.tool_runs(), app.times_sent("A is in Oslo.")) == (["track A"], 1)
 
 
+@pytest.mark.parametrize(
+    ("answer", "ending"),
+    [
+        (Answer(text="Take two."), None),
+        (Answer(text="Take two, but never", is_cut=True), "length"),
+        (Answer(text="Take two, but never", is_blocked=True), "failed"),
+    ],
+    ids=["whole", "cut", "filtered"],
+)
+def test_the_finish_reason_decides_the_ending(
+    app: App, chat: Context, answer: Answer, ending: str | None
+) -> None:
+    post(
+        app,
+        chat,
+        "How many?",
+        Answer(calls=[Call("track", {"order": "A"})]),
+        answer,
+        completions=True,
+    )
+
+    assert read_page(chat)["messages"][-1]["metadata"].get("ending") == ending
+
+
+@pytest.mark.parametrize("started", ["openai_agents"], indirect=True)
+def test_the_agents_sdk_fails_an_incomplete_response(app: App, chat: Context) -> None:
+    post(app, chat, "How many?", Answer(text="Take two, but never", is_cut=True))
+
+    assert read_page(chat)["messages"][-1]["metadata"]["ending"] == "failed"
+
+
 def test_a_tools_exception_reaches_no_page(app: App, chat: Context) -> None:
     response = post(app, chat, "Where?", calling("broken"), DONE)
 

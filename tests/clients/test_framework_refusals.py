@@ -117,8 +117,7 @@ def test_a_question_that_is_refused_does_not_end_its_chat(
     def answer(request: Request) -> Answer:
         if not has(request, "poison"):
             return FINE
-        # LangChain's adapter for TypeScript passes no finish reason on.
-        if way == "finish reason" and request.format != "openai-responses" and name != "langchain":
+        if way == "finish reason" and request.format != "openai-responses":
             return Answer(is_blocked=True)
         status = 200 if way == "event" and request.format == "openai-responses" else 400
         raise Rejection(status, "Your prompt was flagged.", code="invalid_prompt")

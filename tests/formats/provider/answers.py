@@ -37,6 +37,8 @@ class Answer:
     """Made up, unless it comes from a `Meter`."""
     is_blocked: bool = False
     """Whether a filter has ended the response. Only its finish reason tells."""
+    is_cut: bool = False
+    """Whether it has reached the limit on its tokens. Only OpenAI's APIs report that here."""
     fingerprint: str | None = None
     """The `system_fingerprint` of a response of Chat Completions."""
 

@@ -88,6 +88,10 @@ function withProcessor(chat) {
 }
 
 async function run(job) {
+  if (framework === "openai_agents") {
+    const { OpenAIProvider } = await import("@openai/agents");
+    agent.model = job.completions ? await new OpenAIProvider({ useResponses: false }).getModel(model) : model;
+  }
   const chat = store.context(job.chat, { model });
   if (job.approves === "stream") {
     const paused = await agent.stream("Refund!", withProcessor(chat));

@@ -57,6 +57,7 @@ import { ToolRuns } from "./tool-runs.js";
 import { AnswerWriter, type Begun, type Ended } from "./writer.js";
 
 export type { Writer } from "./answer-stream.js";
+export { withFinishReason } from "./bridges.js";
 export type { UserMessage } from "./checks.js";
 export { follow, type FollowRouteOptions, resume } from "./follow.js";
 export type { ChatPage, LoadOptions, Stored, Tree } from "./history.js";

@@ -2,6 +2,7 @@
 
 import { createUIMessageStream, type UIMessageChunk, type UIMessageStreamWriter } from "ai";
 import { type Refusal, refusalIn } from "../failures.js";
+import { refusalAt } from "./bridges.js";
 import type { ErrorMasks } from "./error-masks.js";
 import { InnerStream } from "./inner-parts.js";
 import { Nesting } from "./nesting.js";
@@ -160,9 +161,8 @@ export class AnswerStream {
 
   private refusalIn(chunk: UIMessageChunk): Refusal | undefined {
     if (chunk.type === "error") return this.masks.refusalOf(chunk.errorText);
-    return chunk.type === "finish" && chunk.finishReason === "content-filter"
-      ? FILTERED
-      : undefined;
+    if (chunk.type !== "finish") return undefined;
+    return chunk.finishReason === "content-filter" ? FILTERED : refusalAt(chunk);
   }
 
   private async copyInner(stream: Chunks): Promise<void> {

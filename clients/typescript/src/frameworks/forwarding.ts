@@ -3,6 +3,7 @@
 import type { UIMessageChunk } from "ai";
 import type { Ending } from "../endings.js";
 import type { TurnCalls } from "../turn-calls.js";
+import { RAW_REASONS } from "./bridges.js";
 import { ANSWER_FAILED } from "./error-masks.js";
 import { isInnerCall } from "./inner-parts.js";
 import { OpenParts, withoutResult } from "./open-parts.js";
@@ -22,6 +23,8 @@ export interface Outcome {
   /** The first error's text, unmasked. It is held back: `useChat` reads nothing after an error. */
   errorText?: string;
   finishReason?: string;
+  /** The provider's own words for it, from `withFinishReason`. */
+  rawReasons?: string[];
 }
 
 /** @param hooks - `betweenSteps` is called before each later step, if no call waits for its result. */
@@ -48,6 +51,7 @@ export async function forward(
       hasStep ||= chunk.type === "finish-step";
       if (signal.aborted) continue;
       if (chunk.type === "finish") outcome.finishReason = chunk.finishReason;
+      if (chunk.type === "finish") outcome.rawReasons = Reflect.get(chunk, RAW_REASONS);
       if (chunk.type === "abort") outcome.isAborted = true;
       if (chunk.type === "error") outcome.errorText ??= `${chunk.errorText}`;
       else hooks.send(chunk);

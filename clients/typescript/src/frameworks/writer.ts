@@ -122,6 +122,7 @@ export class AnswerWriter {
   private readonly stopListening: () => void;
   /** The finish reason of the whole stream of UI messages. */
   private finishReason: string | undefined;
+  private rawReasons: string[] = [];
   /** The answer as the node has stored it at its end. */
   private stored: Message | undefined;
   /** Whether the newest call was made when no page read the response any more. */
@@ -276,6 +277,7 @@ export class AnswerWriter {
     if (this.turn.failure && !this.verdict)
       console.error("contextstore: an answer has failed.", this.turn.failure);
     this.finishReason = outcome.finishReason;
+    this.rawReasons = outcome.rawReasons ?? [];
     await this.reader.close();
     if (this.reader.isInvalid) ending = "failed";
     if (ending === "completed" && this.isCutAtLimit()) ending = "step_limit";
@@ -506,7 +508,11 @@ export class AnswerWriter {
   /** The finish reasons of the draft's last response: the provider's own, and the SDK's. */
   private reasons(): string[] {
     const last = this.steps.slice(this.billed.steps).at(-1);
-    const reasons = [last?.rawFinishReason, this.finishReason ?? last?.finishReason];
+    const reasons = [
+      ...this.rawReasons,
+      last?.rawFinishReason,
+      this.finishReason ?? last?.finishReason,
+    ];
     return reasons.filter((each) => each !== undefined).map((each) => each.slice(0, 100));
   }
 

@@ -35,6 +35,7 @@ def response(request: Request, answer: Answer) -> Body:
             for position, call in enumerate(answer.calls)
         ]
     reason = "tool_calls" if answer.calls else "stop"
+    reason = "length" if answer.is_cut else reason
     reason = "content_filter" if answer.is_blocked else reason
     choice = {"index": 0, "message": message, "logprobs": None, "finish_reason": reason}
     return {

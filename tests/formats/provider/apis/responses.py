@@ -94,13 +94,15 @@ def response(request: Request, answer: Answer) -> Body:
                 "arguments": json.dumps(call.input),
             }
         )
+    reason = "max_output_tokens" if answer.is_cut else None
+    reason = "content_filter" if answer.is_blocked else reason
     return {
         "id": f"resp_{uuid4().hex}",
         "object": "response",
         "created_at": 1_780_000_000,
-        "status": "completed",
+        "status": "incomplete" if reason else "completed",
         "error": None,
-        "incomplete_details": None,
+        "incomplete_details": {"reason": reason} if reason else None,
         "instructions": None,
         "metadata": {},
         "model": request.model,
@@ -132,7 +134,7 @@ def events(whole: Body) -> Iterator[Event]:
     ]
     for position, item in enumerate(whole["output"]):
         told += [(name, {"output_index": position, **fields}) for name, fields in item_events(item)]
-    told.append(("response.completed", {"response": whole}))
+    told.append((f"response.{whole['status']}", {"response": whole}))
     for number, (name, fields) in enumerate(told):
         yield Event(name, {"type": name, "sequence_number": number, **fields})
 
