@@ -36,6 +36,7 @@ from contextstore.core.answering import (
     Returned,
     RunTools,
     Work,
+    store_question,
     take_steps,
 )
 from contextstore.core.background import Background
@@ -191,7 +192,7 @@ class AsyncResponder:
     async def _answer(self, run: _AsyncRun, job: Job, stored: asyncio.Future[None]) -> Answer:
         turn, is_new, error = job.turn, False, None
         try:
-            await run(turn.ask(job.question, job.read, job.begin_fields))
+            await self._follow(run, job, store_question(job))
         except Exception as refusal:
             if stored.done():  # The request is gone, so only the log can tell.
                 return job.answer(False, refusal)
@@ -213,7 +214,9 @@ class AsyncResponder:
     async def _do_all(self, run: _AsyncRun, job: Job) -> None:
         job.turn.span.start()
         current_lease.set(job.turn.lease)
-        steps = take_steps(job)
+        await self._follow(run, job, take_steps(job))
+
+    async def _follow(self, run: _AsyncRun, job: Job, steps: Generator[Work, Any]) -> None:
         work = _next_work(steps)
         while work is not None:
             try:
@@ -293,7 +296,7 @@ class Responder:
         """Return when the question is stored. Raises what the store has said against it."""
         if self.is_closed:
             raise RuntimeError(CLOSED)
-        run(job.turn.ask(job.question, job.read, job.begin_fields))
+        self._follow(run, job, store_question(job))
         _finish_at_exit()
         answer: Future[Answer] = Future()
         arguments = self._answer, run, job, answer
@@ -395,7 +398,9 @@ class Responder:
     def _do_all(self, run: _Run, job: Job) -> None:
         job.turn.span.start()
         current_lease.set(job.turn.lease)
-        steps = take_steps(job)
+        self._follow(run, job, take_steps(job))
+
+    def _follow(self, run: _Run, job: Job, steps: Generator[Work, Any]) -> None:
         work = _next_work(steps)
         while work is not None:
             try:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any
 
-from contextstore.core import answer_usage
+from contextstore.core import answer_usage, decision_reasons
 from contextstore.core.contexts import WindowRead
 from contextstore.core.endings import Ending
 from contextstore.core.errors import (
@@ -194,6 +194,20 @@ class Returned:
 
 Work = AskModel | CallApp | RunTools | Steps[Any]
 """The next thing to do. For `Steps`, make their requests to the store, and send back the result."""
+
+
+def store_question(job: Job) -> Generator[Work, Any]:
+    """Store the question, and begin its turn if that is possible now. A decision's reason becomes
+    part of a tool's result, so the guard gets it first."""
+    question, passed = job.question, list[str]()
+    if job.guard is not None:
+        for text in decision_reasons.reasons_to_check(question):
+            message = {"parts": [{"type": "text", "text": text}], "seq": 0, "metadata": {}}
+            entry = {"check": "guard", "text": text, "message": message}
+            if (yield from _verdict_on(job, entry)) is None:
+                passed.append(text)
+        question = decision_reasons.with_only(question, passed)
+    yield job.turn.ask(question, job.read, job.begin_fields)
 
 
 def take_steps(job: Job) -> Generator[Work, Any]:

@@ -43,6 +43,7 @@ import { Approvals, checkSettings, judgedNames } from "./approvals.js";
 import { withoutUsedApprovals, withStepStarts } from "./bridges.js";
 import { withCall } from "./calls.js";
 import { Checks, type Guard } from "./checks.js";
+import { withPassedReasons } from "./decision-reasons.js";
 import { ErrorMasks } from "./error-masks.js";
 import { KEEP_ALIVE_MS } from "./follow.js";
 import { approvedIds, markOf, storable, UNRECEIVED, without } from "./forms.js";
@@ -274,7 +275,9 @@ async function start<TOOLS extends ToolSet>(
   const context = withCall(chat, { tools: await definitionsOf(tools) });
   const turn = new TurnCalls(context, options.answerMs ?? 600_000, true, options.steer ?? false);
   const takeover = isTakeover ? (request as Takeover) : undefined;
-  const posted = isTakeover ? {} : (request as ChatRequest);
+  const checks = new Checks(turn, options);
+  let posted = isTakeover ? {} : (request as ChatRequest);
+  if (options.guard) posted = await withPassedReasons(posted, checks);
   const id = (options.generateMessageId ?? generateId)();
   const body = {
     answer: storable({ id, role: "assistant", parts: [] }),
@@ -306,7 +309,6 @@ async function start<TOOLS extends ToolSet>(
     const position = takeover ? undefined : first.position;
     if (!step.token) return { stream: await followed(context, position) };
     return inAnswerSpan(turn, async () => {
-      const checks = new Checks(turn, options);
       const window = await firstWindow(turn, step, checks);
       if (Array.isArray(window)) return { stream: streamOf(window) };
       const begun = { ...begunAt(turn, step, window, id, sent), checks };

@@ -26,6 +26,16 @@ export class Checks {
     private readonly app: { guard?: Guard; passages?: Passages },
   ) {}
 
+  /** Whether the guard passes a user's text that is not stored yet. */
+  async passes(text: string): Promise<boolean> {
+    const message = { parts: [{ type: "text", text }], seq: 0, metadata: {} };
+    return !(await this.verdictOn({
+      check: "guard",
+      text,
+      message,
+    } as unknown as UncheckedMessage));
+  }
+
   /** Check the messages that a response has listed. The passes go with the next write. */
   private async check({ unchecked = [] }: Step, write: Write): Promise<void> {
     const rejected = new Set<number>();
