@@ -87,6 +87,23 @@ async def test_a_stopped_question_meets_the_next_guard(tmp_path: Path, text: str
         assert await answer(talk, "D") == ["D"]
 
 
+@pytest.mark.parametrize("by_guard", [True, False])
+async def test_a_page_has_the_reason_for_a_message_without_an_answer(
+    tmp_path: Path, by_guard: bool
+) -> None:
+    async with talking(tmp_path) as talk:
+        await answer(talk, "A")
+        await append_as_user(talk, "B bad", id="B")
+        if not by_guard:
+            await talk.withdraw("B")
+        await answer(talk, "C")
+        await talk.withdraw("A")
+
+        shown = (await talk.call("GET", "/ui/messages"))["messages"]
+        assert await talk.page() == ["A", "[No.]", "[No.]", "C", "Fine."]
+        assert (shown[2]["role"], shown[2]["parts"][0]["text"]) == ("user", "B bad")
+
+
 @pytest.mark.parametrize("bad", ["", "B", "C", "D"])
 async def test_quick_questions_share_a_turn_once_each_has_passed(tmp_path: Path, bad: str) -> None:
     texts = {name: f"{name} bad" if name == bad else name for name in "BCD"}

@@ -64,6 +64,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   withdrawal: string | undefined;
   /** The keys of the listed messages that the app has passed. They go with the next write. */
   passed: string[] = [];
+  /** Whether the app judges the finished answer. The node then holds the next turn back. */
+  isJudged = false;
   /** The answer's newest message that a response has named. */
   lastSeq = 0;
   /** What refusals have led to, as in `Answer`. */
@@ -128,6 +130,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   /** Store messages or an ending. Throws `Stopped`, `TurnTaken` or `Conflict` after the turn. */
   async write(body: object, format?: Format, window?: WindowRead): Promise<Step> {
     if (!this.steers) body = { ...body, steer: false };
+    if (this.isJudged) body = { ...body, verdict: "pending" };
     if (this.passed.length) body = { ...body, passed: this.passed.splice(0) };
     this.keepAlive();
     if (this.role === "streaming") this.role = "writing";
@@ -153,6 +156,13 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     await sendResults({ messages: [{ role: "tool", parts: [result] }] }, (body) =>
       this.patiently(body, () => this.context.postTurn(path, { body, key })),
     );
+  }
+
+  /** Let the next turn begin. If this fails, it begins a few seconds later. */
+  async passAnswer(): Promise<void> {
+    if (!this.isJudged || this.state === "paused" || this.state === "abandoned") return;
+    const request = { body: { verdict: "passed" } };
+    await this.context.postTurn(`/turns/${this.token}/messages`, request).catch(() => {});
   }
 
   /** In the background, repeat a request until the store is back, as long as memory allows. */

@@ -225,6 +225,59 @@ test("Withdrawn in onFinish does nothing, but withdraw in onAnswer does", async 
   assert.doesNotMatch(await nextRequest(chat), /Rude/);
 });
 
+for (const isRude of [true, false]) {
+  test(`a follow-up waits until onAnswer ${isRude ? "withdraws" : "returns"}`, async () => {
+    const [chat, events] = [newChat(), []];
+    let later;
+    async function pay() {
+      later = send(chat, "Why?", { before: () => events.push("asked") });
+      await until(async () => (await texts(chat)).includes("Why?"));
+      return "Receipt 7";
+    }
+    async function onAnswer() {
+      await new Promise((done) => setTimeout(done, 300)); // As a moderation API would take.
+      events.push("judged");
+      if (isRude) throw new Withdrawn("No.");
+    }
+
+    await send(chat, "Pay.", { says: PAYS, pay, onAnswer }).ended;
+
+    const [request] = (await later.ended).requests();
+    assert.deepEqual(events, ["judged", "asked"]);
+    assert.deepEqual([count(request, "Rude"), count(request, "Receipt 7")], [isRude ? 0 : 1, 1]);
+  });
+}
+
+test("an onAnswer that hangs holds the next answer only for a while", async () => {
+  const [chat, called, released] = [newChat(), Promise.withResolvers(), Promise.withResolvers()];
+  const first = send(chat, "Hello", { onAnswer: () => (called.resolve(), released.promise) });
+  await called.promise;
+
+  assert.match(await nextRequest(chat), /Fine/);
+  released.resolve();
+  await first.ended;
+});
+
+for (const reason of ["Too dear", "Forbidden words"]) {
+  test(`the guard gets the reason "${reason}" for a denial`, async () => {
+    const [chat, checked] = [newChat(), []];
+    const guard = ({ text }) => void (checked.push(text), search(text));
+    const tools = { pay: { inputSchema, needsApproval: true, execute: () => "Receipt 7" } };
+    const { page, requests } = await send(chat, "Pay.", { says: PAYS, tools, guard }).ended;
+    const { approval } = page.lastMessage.parts.find((part) => part.approval);
+
+    await page.addToolApprovalResponse({ id: approval.id, approved: false, reason });
+    await page.sendMessage();
+
+    assert.deepEqual(checked, ["Pay.", reason]);
+    for (const request of [requests()[1], await nextRequest(chat)]) {
+      assert.equal(request.includes(reason), reason === "Too dear");
+      assert.match(request, /tool-result/);
+      assert.doesNotMatch(request, /Receipt/);
+    }
+  });
+}
+
 test("two quick questions share a turn, and the guard gets each", async () => {
   const [chat, later, checked] = [newChat(), [], []];
   const guard = ({ text }) => void (checked.push(text), search(text));

@@ -189,6 +189,8 @@ class RequestReference:
     def _may_stop(self, request: Request, last: Message, old: Snapshot, new: Snapshot) -> bool:
         """`last` is the newest message of the turn."""
         is_own = request.person in (None, self.person_of(last))
+        if self._withdraws_what_was_read(request, last, old, new):
+            return True
         match request.kind:
             case "stop":
                 is_owner = request.person == "ann"
@@ -212,6 +214,16 @@ class RequestReference:
                 return self.person_of(last) == "bob"
             case _:
                 return request.kind in (*ERASURES, "clear", "hide", "delete")
+
+    def _withdraws_what_was_read(
+        self, request: Request, last: Message, old: Snapshot, new: Snapshot
+    ) -> bool:
+        """Whether a request takes an earlier answer from the branch of the turn that has `last`."""
+        if "reject" in request.body:
+            return False
+        hidden = {message.seq for message in old.messages if message.is_hidden}
+        read = [step for step in new.path(last.seq) if not step.question and step.seq not in hidden]
+        return any(step.is_withdrawn and self._may_withdraw(request, step, new) for step in read)
 
     def _may_drop(self, request: Request, ending: Message, old: Snapshot, new: Snapshot) -> bool:
         is_own = request.person in (None, self.person_of(ending))

@@ -365,7 +365,14 @@ class Worker:
             del body["finish_reason"]
         if self._window and self._chat.happens("versions", 0.2):
             body["window_version"] = self._window["version"]
-        await self._write(body, [word])
+        is_judged = number_of(word) % 4 == 0
+        await self._write(body | {"verdict": "pending"} if is_judged else body, [word])
+        if is_judged:  # The round's other begins have waited for this.
+            path = f"/turns/{self._token}/messages"
+            passed = {"verdict": "passed"}
+            await self._chat.request(
+                "write", self._person, "POST", path, passed, writer=self.writer
+            )
         if (
             word,
             "completed" if ending == "length" else "length",

@@ -150,7 +150,8 @@ export type AnswerOptions<TOOLS extends ToolSet = ToolSet> = Omit<
     data?: unknown;
     /**
      * Called in the worker that has ended the answer, so a bot can send it from here. It is not called
-     * for a repeated request, a pause or a handover. It may throw `Withdrawn`.
+     * for a repeated request, a pause or a handover. It may throw `Withdrawn`, so the chat's next
+     * answer waits for it, for about three seconds at most.
      */
     onAnswer?: (answer: Answer) => unknown;
   };
@@ -466,7 +467,9 @@ async function callModel<TOOLS extends ToolSet>(
     await writer.withdraw(show);
     clearTimeout(timer);
     close();
+    if (!writer.hasVerdict) await turn.passAnswer();
   };
+  turn.isJudged = Boolean(options.onAnswer);
   const stored = writer
     .write(chunks, show)
     .then(() => Promise.all([tell(), writer.storeLateResults()]))

@@ -183,6 +183,11 @@ export class AnswerWriter {
     return this.turn.stopping.signal;
   }
 
+  /** Whether the app has objected to the answer. */
+  get hasVerdict(): boolean {
+    return this.verdict !== undefined;
+  }
+
   private get newest(): UIMessage {
     return this.reader.newest;
   }

@@ -180,6 +180,9 @@ async def _write_turn(
         raise InvalidRequest("Send passages alone, or with window.", field="passages")
     if body.refusal is not None and body.ending != "failed" and (does_more or body.ending):
         raise InvalidRequest("refusal needs window, or the ending failed.", field="refusal")
+    has_news = does_more or body.ending or body.window or body.refusal or body.passed or body.reject
+    if body.verdict == "passed" and (has_news or body.passages is not None):
+        raise InvalidRequest("Send the verdict passed alone.", field="verdict")
     if body.may_need_approval and not body.pause:
         raise InvalidRequest("may_need_approval needs pause.", field="may_need_approval")
     if body.window_version is not None:
@@ -190,6 +193,7 @@ async def _write_turn(
     request = _write(token, replace(_append(call, context_id, body, messages), key=key), body)
     request = replace(
         request,
+        verdict=body.verdict,
         passed=[*map(Checked.of_key, body.passed)],
         rejection=body.reject
         and Rejection(Checked.of_key(body.reject.key).seq, body.reject.reason),

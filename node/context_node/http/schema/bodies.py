@@ -385,6 +385,9 @@ class WriteBody(CallBody, frozen=True):
     passed: Annotated[list[CheckKey], Meta(max_length=200)] = []
     """The `key` of each message from `unchecked` that has passed. Any write can have this."""
     reject: RejectBody | None = None
+    verdict: Literal["pending", "passed"] | None = None
+    """`pending` says that you check the answer once it has ended. The next turn then waits for
+    about three seconds, or until you write `withdraw`, or `passed` alone."""
 
 
 class WithdrawBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -27,7 +27,7 @@ from context_node.service.lookups import find_context
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.errors import ContextNotFound, ContextTombstoned
 from context_node.state.api.requests import MessageName, ReadWindow
-from context_node.state.api.turns import Begin, Write
+from context_node.state.api.turns import Begin, TurnResult, Write
 from context_node.state.api.views import TurnView
 from context_node.state.shard.turns import turn_ended
 
@@ -59,7 +59,7 @@ class Turns(Operations):
             VersionConflict: The question is hidden or erased, or `if_version` does not match.
         """
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
-        async with self._beginning(context_id), self.write_locks.hold(context_id):
+        async with self._beginning(context_id), self._after_verdict(context_id, request.token):
             return await self.begins.begin(ref, request, read, timeout_s)
 
     @write(On.SHARD_LEADER)
@@ -70,6 +70,9 @@ class Turns(Operations):
         Raises `TurnEnded` if the turn takes no more."""
         ref = ContextRef(self.shards.replica_for(context_id), context_id)
         token = request.token
+        if request.verdict == "passed":
+            self._release(ref, token)
+            return TurnStep(TurnResult(ref.turn.state_for(token) if ref.newest else "stopped"))
         envelope = Envelope(token, request.append, read, timeout_s, request.steers, request.passed)
         try:
             await require_life(ref.replica, context_id, request.append)  # A seq may be reused.
@@ -77,13 +80,18 @@ class Turns(Operations):
                 self.write_locks.hold(context_id),
                 self.withdrawn.by_writer(ref, token, request.withdrawal),
             ):
+                if request.verdict == "pending" and ref.is_run_by(token):
+                    self.answers.of(ref.replica, context_id).verdict_hold.announce(token)
                 if request.rejects_question and ref.is_run_by(token):
                     self.answers.of(ref.replica, context_id).rejecting_token = token
                 if request.rejection is not None:
                     await self.withdrawn.reject(ref, token, request.rejection)
-                return await self.writers.write(ref, envelope, read_write(request))
+                step = await self.writers.write(ref, envelope, read_write(request))
         except ContextNotFound, ContextTombstoned:
             raise turn_ended("stopped") from None
+        if request.withdrawal is not None:
+            self._release(ref, token)
+        return step
 
     @write(On.SHARD_LEADER)
     async def stop_turns(self, context_id: str, name: MessageName | None) -> int:
@@ -125,6 +133,23 @@ class Turns(Operations):
             if not self._begin_counts[context_id]:
                 del self._begin_counts[context_id]
 
+    @asynccontextmanager
+    async def _after_verdict(self, context_id: str, token: str | None) -> AsyncIterator[None]:
+        """Hold the context's lock, once no other writer is judging the last answer. The wait is
+        outside the lock, because a withdrawal needs it."""
+        while True:
+            async with self.write_locks.hold(context_id):
+                live = self.answers.contexts.get(context_id)
+                if live is None or not live.verdict_hold.holds_back(token):
+                    yield
+                    return
+            await live.wait_for_verdict()
+
+    def _release(self, ref: ContextRef, token: str) -> None:
+        if (live := self.answers.contexts.get(ref.id)) is not None:
+            live.verdict_hold.release(token)
+            live.notify()
+
     async def _stop_in_order(
         self, context_id: str, name: MessageName | None, user: str | None
     ) -> int:
@@ -132,6 +157,7 @@ class Turns(Operations):
             stopped = await self.stops.stop(context_id, name, user)
             if stopped or context_id not in self._begin_counts:
                 return stopped
-        # It may have overtaken the question that it means, while the lock was lent.
-        async with self.write_locks.hold(context_id):
+        # It may have overtaken the question that it means, while the lock was lent or the question
+        # was held back.
+        async with self._after_verdict(context_id, None):
             return await self.stops.stop(context_id, name, user)

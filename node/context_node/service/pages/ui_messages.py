@@ -34,6 +34,8 @@ def ui_message(
         metadata[STORED][UNRECEIVED] = True
     if not is_answer(group):
         role = "user" if first.role == "user" else "system"
+        if ERROR in metadata and withdrawal_of(group) is not None:  # No answer has the reason.
+            metadata[WITHDRAWN] = True
         return {"id": first.id, "role": role, "metadata": metadata, "parts": first.parts}
     if (reason := withdrawal_of(group)) is not None:
         metadata.pop(UNFINISHED, None)

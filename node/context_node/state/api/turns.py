@@ -243,6 +243,8 @@ class Write(msgspec.Struct, frozen=True):
     passed: Sequence[Checked] = ()
     rejection: Rejection | None = None
     source_limits: SourceLimits = SourceLimits()
+    verdict: Literal["pending", "passed"] | None = None
+    """Whether the writer is going to judge its finished answer, or has found nothing in it."""
 
     @property
     def rejects_question(self) -> bool:

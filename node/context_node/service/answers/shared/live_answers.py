@@ -16,6 +16,7 @@ from prometheus_client import Histogram
 from context_node.cluster.replication.replica import Replica
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.orphans import Orphan, orphan_of
+from context_node.service.answers.shared.verdict_holds import VERDICT_S, VerdictHold
 from context_node.state.api.answers import LEASE_S, Ending, Piece
 from context_node.state.api.marks import Marks
 from context_node.state.api.sent import Sent
@@ -109,6 +110,7 @@ class LiveContext:
         self.loop: OwnLoop | None = None
         self.rejecting_token: str | None = None
         """The writer whose guard has objected to a question, instead of asking its model."""
+        self.verdict_hold = VerdictHold()
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 
     @property
@@ -125,10 +127,12 @@ class LiveContext:
     @property
     def is_idle(self) -> bool:
         awaits_retry = bool(self.retriers) and self.idle_ticks <= LEASE_S
-        return not (self.drafts or _is_tracked(self.turn) or self.may_be_unclosed or awaits_retry)
+        is_awaited = awaits_retry or self.verdict_hold.is_active
+        return not (self.drafts or _is_tracked(self.turn) or self.may_be_unclosed or is_awaited)
 
     def note_turn(self, turn: Turn | None) -> None:
         old, self.turn = self.turn, turn
+        self.verdict_hold.note_turn(turn)
         if old is None or turn is None or (old.token, old.state) != (turn.token, turn.state):
             self.idle_ticks = 0
         elif turn.state != "running" and old.waiting[:1] != turn.waiting[:1]:
@@ -190,6 +194,10 @@ class LiveContext:
             timer.cancel()
             del self._waiters[done]
 
+    async def wait_for_verdict(self) -> None:
+        """Wait until the hold has ended, or for as long as one can last."""
+        await self.wait_until(lambda: not self.verdict_hold.is_active, VERDICT_S + 1)
+
     def notify(self) -> None:
         """Wake each waiting task whose wait condition has become true. Call this after every change
         to the context's streaming answers."""
@@ -200,7 +208,9 @@ class LiveContext:
     def tick(self) -> None:
         """Count one second. Only the leader counts silence, because only it gets heartbeats."""
         leads = self.replica.leads
-        self.idle_ticks = self.idle_ticks + 1 if leads else 0
+        # The worker of a question that is held back is not silent.
+        self.idle_ticks = self.idle_ticks + 1 if leads and not self.verdict_hold.is_active else 0
+        self.verdict_hold.tick()
         self.offer = self.offer if leads else None
         self.may_be_unclosed &= leads
         self.reserved_ticks = max(0, self.reserved_ticks - 1)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from context_node.service.answers.content.messages import Stored
+from context_node.service.answers.entries import screening
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.answers.shared.stored_answers import StoredAnswers
@@ -22,6 +23,7 @@ from context_node.service.privacy.descendants import Descendant, Descendants
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.quote_cleanups import Erased
 from context_node.state.api.errors import ContextTombstoned, MessageNotFound, Unprocessable
+from context_node.state.api.marks import ERROR
 from context_node.state.api.requests import MessageName, PatchMetadata
 from context_node.state.api.turns import Rejection, Withdrawing
 from context_node.state.apply.checks import check_active
@@ -150,10 +152,14 @@ class WithdrawnAnswers(Operations):
         with suppress(ContextTombstoned):  # The deletion has stopped its turn.
             for each in named:
                 await self.write_locks.repeat(ref.id, partial(self._stop, ref, each))
+        steps = {step.seq: step for each in named for step in await self._mark(ref, each, reason)}
         for question in taken.values():
-            await self._patch(ref, question, reason)
-        for each in named:
-            taken |= {step.seq: step for step in await self._mark(ref, each, reason)}
+            await self._patch(ref, question, reason, shows_reason=not steps)
+        taken |= steps
+        if not spares_later:
+            stop_reader = partial(self._stop_reader, ref, [*steps.values()])
+            with suppress(ContextTombstoned):
+                await self.write_locks.repeat(ref.id, stop_reader)
         seqs = sorted(each.seq for each in taken.values() if not each.is_erased)
         await self.log.writes.hide_all(ref.id, seqs)
         with suppress(ContextTombstoned):
@@ -194,10 +200,14 @@ class WithdrawnAnswers(Operations):
         history = StoredAnswers(self.log.histories, ref)
         return await with_other_attempts(history, await whole_answer(history, seq))
 
-    async def _patch(self, ref: ContextRef, message: Stored, reason: str) -> None:
+    async def _patch(
+        self, ref: ContextRef, message: Stored, reason: str, shows_reason: bool = False
+    ) -> None:
+        """A question `shows_reason` on pages if it has no answer that could."""
         if not withdrawal_rules.needs_mark(message, reason):
             return
-        patch = PatchMetadata({WITHDRAWN: reason}, is_removal=True)
+        marks = {WITHDRAWN: reason, ERROR: reason} if shows_reason else {WITHDRAWN: reason}
+        patch = PatchMetadata({**marks}, is_removal=True)
         try:
             await self.log.writes.patch_message_metadata(ref.id, message.seq, patch)
         except Unprocessable:  # An erasure does not wait for the context's lock.
@@ -223,6 +233,16 @@ class WithdrawnAnswers(Operations):
                 await self.log.close_draft(ref)
             case "nothing":
                 pass
+
+    async def _stop_reader(self, ref: ContextRef, answer: Sequence[Stored]) -> None:
+        """Stop a later turn whose model may have read this answer, and so might repeat it. Call
+        this before the answer is hidden."""
+        if ref.state != "running" or screening.lacks_guard(ref, ref.turn.first.seq):
+            return  # Its writer gets no window before that check.
+        branch = ref.meta.tree.branch(ref.turn.last_seq)
+        said = [step.seq for step in answer if step.has_content]
+        if any(seq in branch and not ref.is_hidden(seq) for seq in said):
+            await self.log.interrupt(ref, "stopped")
 
 
 async def _answers_to(history: StoredAnswers, question: Stored) -> list[int]:
