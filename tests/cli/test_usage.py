@@ -100,6 +100,7 @@ def test_usage_stays_until_its_user_or_its_account_is_erased(
     answer(node, "gone", "cy", 5)
     output(node, "erase", "--where", "user=cy", "--yes", "--keep-usage")
     assert answers("--user", "cy") == 1
+    assert "the user's usage" in output(node, "erase", "--where", "user=cy", "--dry-run")
     terminal = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True))
     monkeypatch.setattr(privacy, "sys", terminal)
     words = "erase", "--where", "user=cy", "--url", node.url

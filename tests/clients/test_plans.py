@@ -157,6 +157,10 @@ def test_a_store_with_a_prefix_reads_and_erases_what_it_has_used(tmp_path: Path)
 def test_a_missing_user_or_price_is_an_error(store: Store, chat: Context) -> None:
     with pytest.raises(ValueError, match="must not be None"):
         store.usage(user=None)  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="must not be None"):
+        store.usage(account=None)
+    with pytest.raises(TypeError, match="list of Limit"):
+        chat.respond(question("a"), ask, limits=iter([Limit(answers=0, per="day")]))
     with pytest.raises(InvalidRequest, match="needs prices"):
         chat.respond(question("a"), ask, limits=[Limit(cost=1, per="day")])
 

@@ -510,7 +510,7 @@ class Store:
     def usage(
         self,
         *,
-        account: AccountId | None = None,
+        account: AccountId | EllipsisType = ...,
         user: UserId | EllipsisType = ...,
         per: Period | None = None,
         since: datetime | None = None,
@@ -537,9 +537,11 @@ class Store:
             prices: With them, each row has its `cost`.
 
         Raises:
-            ValueError: `user` is None or empty, or a time has no time zone.
+            ValueError: `account` or `user` is None, or a time has no time zone.
         """
-        fields = accounts.terms(account, limits, prices)
+        if account is None:  # A user without an organisation must not read all the others.
+            raise ValueError("The account must not be None. Leave it out to sum all accounts.")
+        fields = accounts.terms(None if account is ... else account, limits, prices)
         fields |= accounts.period_fields(per, since, until, time_zone)
         fields |= {"user": None if user is ... else required_user_id(user), "by": by}
         fields["limit"] = limit

@@ -81,6 +81,8 @@ export async function usage(shared: Shared, options: UsageOptions): Promise<Usag
   const { per, since, timeZone, ...fields } = options;
   // A visitor who is not signed in must not get the usage of everybody.
   const user = "user" in options ? requiredUserId(options.user) : undefined;
+  if ("account" in options && (options.account ?? null) === null)
+    throw new TypeError("The account must not be missing. Leave it out to sum all accounts.");
   const start = startOf({ per: per ?? (since ? undefined : "month"), since, timeZone });
   return post(shared, "usage", { ...fields, ...termsOf(options), user, since: start });
 }

@@ -325,7 +325,7 @@ export class Store {
    *
    *     const { rows } = await store.usage({ account: "acme", per: "month", by: "user" });
    *
-   * @throws `TypeError` if `user` is given, but undefined or empty.
+   * @throws `TypeError` if `account` or `user` is given, but undefined.
    */
   usage(options: UsageOptions = {}): Promise<UsageReport> {
     return usage(this.shared, options);

@@ -66,6 +66,7 @@ test("a wrong limit or a missing user is an error", async () => {
   await assert.rejects(turn({ answers: 1, per: "day", timeZone: "Berlin" }), RangeError);
   await assert.rejects(turn({ cost: 1, per: "day" }), /needs prices/);
   await assert.rejects(store.usage({ user: undefined }), /must not be missing/);
+  await assert.rejects(store.usage({ account: undefined }), /must not be missing/);
 });
 
 test("the manual's plan holds, and says what is left", async () => {

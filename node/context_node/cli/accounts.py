@@ -82,7 +82,7 @@ _tenant_option = click.option(
     default="UTC",
     show_default=True,
     callback=_zone,
-    help="The zone of --per, --since and --until.",
+    help="The zone of --per, --since and --until. The rows of --by day are days of UTC.",
 )
 @click.option(
     "--prices",
@@ -152,7 +152,10 @@ async def erase_account_command(
         click.confirm(f"Erase the usage of {name} for good?", abort=True, err=True)
     body = {"account": account, "prefix": prefix or ""}
     erased = (await client.request("POST", "/v1/accounts/erasures", body))["erased"]
-    click.echo(f"Erased the usage of {name}." if erased else f"There is no usage of {name}.")
+    if erased:
+        click.echo(f"Erased the usage of {name}.")
+    else:
+        click.echo(f"There is no usage of {name}. For another tenant's account, give --prefix.")
 
 
 def _body(by: Grouping, options: dict[str, Any]) -> dict[str, Any]:

@@ -100,20 +100,21 @@ def erase_command(
     if dry_run or not yes:
         interruptible("Stopped. Nothing was erased.")(send)(receipt, None)
     # The usage of a user may be all that is left of them.
-    may_have_usage = "user" in metadata and not (keep_usage or dry_run or yes)
+    may_have_usage = "user" in metadata and not keep_usage and (dry_run or not yes)
     has_usage = may_have_usage and interruptible()(_has_usage)(url, key, prefix, metadata["user"])
+    usage = ", and the user's usage" if has_usage else ""
     if not dry_run and (yes or receipt.contexts or receipt.shared or has_usage):
         if not yes:
             _show_ids(receipt, err=True)
-            usage = ", and the user's usage," if has_usage else ""
-            click.confirm(f"Erase {receipt}{usage} for good?", abort=True, err=True)
+            comma = "," if has_usage else ""
+            click.confirm(f"Erase {receipt}{usage}{comma} for good?", abort=True, err=True)
         total, receipt = receipt.contexts or None, Receipt(dry_run=False)
         resumable(send)(receipt, total)
     if as_json:
         click.echo(msgspec.json.encode(receipt).decode())
     elif dry_run:
         _show_ids(receipt, err=False)
-        click.echo(f"This would erase {receipt}.")
+        click.echo(f"This would erase {receipt}{usage}.")
     else:
         click.echo(f"Erased {receipt}.")
     if not receipt.complete:

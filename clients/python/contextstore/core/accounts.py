@@ -3,7 +3,7 @@
 The node knows no calendar and no time zone, so the start of each period is computed here.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Literal, NotRequired, TypedDict, get_args
@@ -145,7 +145,8 @@ def start_of(
 
 def terms(account: AccountId | None, limits: Sequence[Limit], prices: Prices | None) -> JsonObject:
     """Return the fields of a request that say who pays, and how much they may use."""
-    if isinstance(limits, Limit) or not all(isinstance(limit, Limit) for limit in limits):
+    # The check would use an iterator up, and leave no limit.
+    if not (isinstance(limits, Collection) and all(isinstance(limit, Limit) for limit in limits)):
         raise TypeError("limits takes a list of Limit.")
     fields: JsonObject = {} if account is None else {"account": _account_id(account)}
     fields |= {"limits": [limit.fields() for limit in limits]} if limits else {}
