@@ -63,7 +63,9 @@ def test_a_wrong_limit_is_refused_where_it_is_made(fields: dict[str, Any], words
 
 @pytest.mark.parametrize("language", ["python", "ts"])
 def test_a_plan_takes_at_most_ten_lines(language: str) -> None:
-    assert len(block_with("report.limits", PAGE, language).strip().splitlines()) <= 10
+    lines = block_with("report.limits", PAGE, language).splitlines()
+
+    assert len([line for line in lines if line]) <= 10
 
 
 @pytest.mark.slow

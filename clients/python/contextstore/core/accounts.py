@@ -145,8 +145,7 @@ def start_of(
 
 def terms(account: AccountId | None, limits: Sequence[Limit], prices: Prices | None) -> JsonObject:
     """Return the fields of a request that say who pays, and how much they may use."""
-    # The check would use an iterator up, and leave no limit.
-    if not (isinstance(limits, Collection) and all(isinstance(limit, Limit) for limit in limits)):
+    if not _are_limits(limits):
         raise TypeError("limits takes a list of Limit.")
     fields: JsonObject = {} if account is None else {"account": _account_id(account)}
     fields |= {"limits": [limit.fields() for limit in limits]} if limits else {}
@@ -191,6 +190,11 @@ def _account_id(account: AccountId) -> str | int:
         return user_id(account)
     except TypeError:
         raise TypeError(f"An account is a text, an integer or a UUID, not {account!r}.") from None
+
+
+def _are_limits(limits: object) -> bool:
+    """An iterator does not count, because a constant one would hold for one call only."""
+    return isinstance(limits, Collection) and all(isinstance(limit, Limit) for limit in limits)
 
 
 def _is_aware(time: object) -> bool:
