@@ -17,6 +17,7 @@ from context_node.service.answers.beginning.begins import Begins
 from context_node.service.answers.beginning.questions import Questions
 from context_node.service.answers.beginning.takeovers import Takeovers
 from context_node.service.answers.ending.ended_turns import EndedTurns
+from context_node.service.answers.ending.last_bookings import LastBookings
 from context_node.service.answers.ending.stops import Stops
 from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.live.drafts import Drafts
@@ -172,6 +173,7 @@ class Service:
             has_archive=has_archive,
             random_bytes=random_bytes,
             stop_turn=lambda context_id: self.stops.stop_before_deletion(context_id),
+            before_purge=lambda contexts: LastBookings(self.stops).before_purge(contexts),
             finish_fork_tasks=lambda replica, wanted: self.closings.finish(replica, wanted),
         )
         self.compactions = Compactions(
@@ -215,7 +217,12 @@ class Service:
             upload_bytes_per_second=upload_bytes_per_second,
             random_bytes=random_bytes,
         )
-        self.erasures = MessageErasures(**common, quote_cleanups=self.quote_cleanups, loader=loader)
+        self.erasures = MessageErasures(
+            **common,
+            quote_cleanups=self.quote_cleanups,
+            loader=loader,
+            before_erasure=lambda id, seqs: LastBookings(self.stops).before_erasure(id, seqs),
+        )
         self.threads = Threads(
             **common, erasures=self.erasures, lists=self.lists, tenants=self.tenants
         )

@@ -108,6 +108,8 @@ class Writes(Operations):
     random_bytes: Callable[[int], bytes]
     stop_turn: Callable[[str], Awaitable[None]]
     """Called with a context's lock, just before that context is deleted."""
+    before_purge: Callable[[Sequence[tuple[str, int | None]]], Awaitable[None]]
+    """Books the running answers of contexts, which are given with their incarnations."""
     finish_fork_tasks: Callable[[Replica, Callable[[ForkTask], bool]], Awaitable[None]]
     """Carries out those of a shard's tasks for forks that the function accepts."""
 
@@ -262,6 +264,7 @@ class Writes(Operations):
         """Erase a context permanently, and leave its forks as they are. Reads no longer find it
         once this returns, and its data is removed from the disks soon after."""
         replica = self.shards.replica_for(context_id)
+        await self.before_purge([(context_id, None)])
         async with self.cleaning_quotes(context_id):
             accepted(await replica.propose(self.purge_command(replica, context_id, actor)))
 
@@ -270,6 +273,7 @@ class Writes(Operations):
         """Purge a context, and make its owner's public forks under `prefix` private. Call this
         from feature level 7 on."""
         replica = self.shards.replica_for(context_id)
+        await self.before_purge([(context_id, None)])
         async with self._closing_forks(context_id), self.cleaning_quotes(context_id):
             command = self.purge_command(replica, context_id, actor, closed_prefix=prefix)
             accepted(await replica.propose(command))

@@ -6,7 +6,7 @@ owner's forks. Other forks can be listed, so that the client can erase the messa
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -84,6 +84,8 @@ class MessageErasures(Operations):
 
     quote_cleanups: QuoteCleanups
     loader: WindowLoader
+    before_erasure: Callable[[str, Collection[int]], Awaitable[None]]
+    """Books a context's running answer, if it is among these messages."""
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Allows one erasure at a time on this node, because each holds a whole window in memory."""
 
@@ -120,12 +122,13 @@ class MessageErasures(Operations):
     ) -> tuple[int, list[int]]:
         """Return the context's version afterwards, and the derived messages that went too."""
         context_id, incarnation, version = context.id, context.meta.incarnation, 0
+        all_seqs = {seq for seqs in batches for seq in seqs}
+        await self.before_erasure(context_id, all_seqs)
         async with self.quote_cleanups.awaited(replica, [context_id]), self._turn:
             for seqs in batches:
                 attempt = partial(self._erase, replica, context_id, incarnation, seqs, actor)
                 erased = await self.write_locks.repeat(context_id, attempt, is_urgent=True)
                 version = erased.version
-        all_seqs = {seq for seqs in batches for seq in seqs}
         if derived := await self.erase_derived(context_id, {context_id: all_seqs}, actor):
             version = require_context(replica, context_id).meta.version
         return version, derived

@@ -318,6 +318,7 @@ class Selections(Operations):
         self, shard: int, contexts: list[tuple[str, int]], actor: Actor, closed_prefix: str | None
     ) -> list[str]:
         replica = self.shards.replica(shard)
+        await self.writes.before_purge(contexts)
         async with self.writes.quote_cleanups.awaited(replica, dict(contexts)), self._purging:
             await take_turn()
             replica.machine.check_serves()
