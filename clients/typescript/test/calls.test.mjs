@@ -141,7 +141,7 @@ test("a fork with the id of a purged context gets its settings again", async () 
   await new client.Store().context(chat.id).delete({ purge: true });
 
   await source.fork({ id: chat.id });
-  await chat.append(ANSWER);
+  await chat.append({ role: "user", content: "And now?" });
 
   assert.equal((await chat.info()).token_budget, 3_000);
 });
