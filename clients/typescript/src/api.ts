@@ -1151,6 +1151,8 @@ export interface components {
             undecided?: components["schemas"]["ToolCall"][];
             /** @description For the writer, after a begin: the tools of which it gets no call undecided. */
             needs_approval?: string[];
+            /** @description For the writer, after a begin: the user for whom the answer counts in its account. */
+            sender?: string;
             /** @description The turn's writer has not been heard since your retry. Wait with the same `token`: if it is dead, you get the turn. */
             silent?: boolean;
             /** @description Present while you are the turn's writer. */

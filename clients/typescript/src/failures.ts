@@ -155,6 +155,7 @@ export function reasonForUser(error: any): string | undefined {
   if (error?.name === "TimeoutError") return "The answer has taken too long. Try again.";
   const status = statusOf(error);
   if (!status) return undefined;
+  if (status < 300) return "The answer broke off. Try again."; // The provider had begun to send it.
   return `The model's provider has responded with the status ${status}. Try again.`;
 }
 

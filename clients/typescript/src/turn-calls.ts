@@ -52,6 +52,8 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
   seq = 0;
   /** By seq, what the answer's finished steps have used. */
   readonly billed = new Map<number, Pick<Message, "usage" | "metadata">>();
+  /** The user for whom the answer counts, if it has an account or limits. */
+  sender: string | undefined;
   /** Why the node has refused streamed text. */
   error: Error | undefined;
   /** Why this worker cannot go on, although its turn is running. */
@@ -210,6 +212,7 @@ export class TurnCalls<Context extends TurnContext = TurnContext> {
     else if (step.state === "abandoned" && path !== "/turns") this.interrupt("abandoned");
     else this.noteStep(step);
     for (const { seq, usage, metadata } of step.messages) this.billed.set(seq, { usage, metadata });
+    this.sender ??= step.sender;
     this.noteRemedies(step);
     this.lastSeq = step.seq ?? step.messages.at(-1)?.seq ?? this.lastSeq;
     this.withdrawal ??= step.withdrawn;

@@ -32,5 +32,9 @@ def usage_of(steps: Sequence[JsonObject]) -> Usage:
     return Usage(model=reports[-1]["model"] if reports else None, **counts)
 
 
+def usage_by_seq(steps: Sequence[JsonObject]) -> dict[int, Usage]:
+    return {step["seq"]: usage_of([step]) for step in steps if "usage" in step}
+
+
 def is_estimated(steps: Sequence[JsonObject]) -> bool:
     return any(step.get("metadata", {}).get("usage_estimated") for step in steps)

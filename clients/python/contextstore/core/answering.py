@@ -66,11 +66,15 @@ class Answer:
     id: str | None = field(default=None, compare=False)
     """The id under which pages show the answer. Any call that names a message takes it."""
     sender: UserId | None = field(default=None, compare=False)
-    """The user who has asked: the `owner` of the call, or the user of `open_chat`."""
+    """The user who has asked: the `owner` of the call, the user of `open_chat`, or else the one in
+    the account's sums."""
     usage: Usage = field(default=Usage(), compare=False)
-    """The tokens of all its steps so far, and the last model."""
+    """The tokens of the steps that it has now, without broken attempts, and the last model."""
     usage_estimated: bool = field(default=False, compare=False)
     """Whether the store has counted some of them, because the provider has reported none."""
+    usage_by_seq: Mapping[int, Usage] = field(default_factory=dict, compare=False)
+    """The same by the seq of each step. For a bill, keep the newest entry for each chat and seq,
+    because a retry or an approval reports the finished steps again."""
 
 
 @dataclass(frozen=True)
@@ -141,6 +145,7 @@ class Job:
             sender=self.turn.sender,
             usage=answer_usage.usage_of(steps),
             usage_estimated=answer_usage.is_estimated(steps),
+            usage_by_seq=answer_usage.usage_by_seq(steps),
         )
 
     def _answer(self, is_new: bool, error: BaseException | None) -> Answer:

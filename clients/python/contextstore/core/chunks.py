@@ -62,6 +62,8 @@ class Chunks:
         """Its content, by the index that the events use."""
         self._items: list[JsonObject] = []
         """The finished items of the Responses API."""
+        self._calls: dict[int, JsonObject] = {}
+        """Its calls of functions so far, by their index in the output."""
         self._begun: Counter[str] = Counter()
         """How many items of each type that API has announced."""
         self._whole: Any = None
@@ -110,6 +112,28 @@ class Chunks:
             raise BrokenStream("The model's stream has ended before its answer did.")
         check_has_text(response, text)
         return response
+
+    def unfinished_calls(self) -> list[JsonObject]:
+        """Return the calls of a response that has not ended, as tool parts that cannot run."""
+        if self._ended_response() is not None:
+            return []
+        return [
+            {"type": f"tool-{name}", "toolCallId": id, "state": "input-streaming", "rawInput": text}
+            for id, name, text in self._calls_so_far()
+            if id and name and isinstance(text, str)
+        ]
+
+    def _calls_so_far(self) -> Iterator[tuple[Any, Any, Any]]:
+        """Yield the id, the tool and the text of the arguments of each call."""
+        message = self._completion["choices"][0]["message"] if self._completion else {}
+        for call in message.get("tool_calls") or ():
+            function = _field(call, "function")
+            yield _field(call, "id"), _field(function, "name"), _field(function, "arguments") or ""
+        for block in self._blocks.values():
+            if block["type"] == "tool_use":
+                yield block.get("id"), block.get("name"), block.get("partial_json", "")
+        for item in self._calls.values():
+            yield item.get("call_id"), item.get("name"), item.get("arguments") or ""
 
     def _ended_response(self) -> Any:
         if self._whole is not None:
@@ -197,7 +221,13 @@ class Chunks:
             case "reasoning_summary_part.added" if self.reasoning:
                 self.reasoning += "\n\n"
             case "output_item.added":
-                self._begun[_field(_field(event, "item"), "type")] += 1
+                item = _field(event, "item")
+                self._begun[_field(item, "type")] += 1
+                if _field(item, "type") == "function_call":
+                    self._calls[_field(event, "output_index")] = dict(json_value(item))
+            case "function_call_arguments.delta":
+                call = self._calls.get(_field(event, "output_index"), {})
+                call["arguments"] = (call.get("arguments") or "") + (_field(event, "delta") or "")
             case "output_item.done":
                 self._items.append(json_value(_field(event, "item")))
             case "completed" | "incomplete" | "failed":

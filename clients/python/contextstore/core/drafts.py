@@ -1,8 +1,10 @@
 """What a worker has of its answer that is not yet stored as a finished step."""
 
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Self
 
+from contextstore.core.chunks import Chunks
 from contextstore.core.items import is_by_model
 from contextstore.core.messages import JsonObject
 from contextstore.core.ui_parts import with_partial_input
@@ -21,6 +23,8 @@ class Draft:
     live: int | None = 0
     """The part whose new text the node takes with the heartbeats, or None. A new draft of the node
     has one empty text."""
+    chunks: Chunks | None = None
+    """The model's response so far. Its calls are stored only once it is whole, or given up."""
 
     @property
     def text(self) -> str:
@@ -51,6 +55,11 @@ class Draft:
                 self.parts[index] = part
                 return
         self.parts.append(part)
+
+    def with_unfinished_calls(self) -> Self:
+        """Return the draft with the calls that the model was writing, whose tokens count."""
+        calls = self.chunks.unfinished_calls() if self.chunks else []
+        return replace(self, parts=[*self.parts, *calls], chunks=None)
 
     def message(self) -> JsonObject:
         """Return the draft as a finished message."""

@@ -198,7 +198,7 @@ class Output:
 
     def _add_chunk(self, item: Any) -> Steps[None]:
         draft = self._turn.draft
-        chunks = self._chunks = self._chunks or Chunks()
+        chunks = draft.chunks = self._chunks = self._chunks or Chunks()
         self._has_sdk_chunks |= not isinstance(item, str)
         known = len(chunks.reasoning)
         text = chunks.add(item)

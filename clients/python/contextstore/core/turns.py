@@ -4,6 +4,7 @@ The node has all the rules (docs/api/turns.md). This module only begins a turn a
 `heartbeats.py` makes the third call, which has the streamed text.
 """
 
+import copy
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -203,6 +204,7 @@ class TurnCalls:
         self.messages = []
         self._note(response)
         self.question_seq = response["question_seq"]
+        self.sender = response.get("sender") if self.sender is None else self.sender
         self.guarded = response.get("needs_approval", [])
         self.query = response.get("query")
         self._is_writer_silent = "silent" in response
@@ -539,8 +541,10 @@ class TurnCalls:
         """Get the usage of a stopped draft that the node has closed by itself."""
         seq = self._last_seq
         if seq and all(message["seq"] != seq for message in self.messages):
+            as_app = copy.copy(self._context)
+            as_app.checked = None  # A user's reads lack a withdrawn answer.
             with suppress(ContextStoreError):  # The chat may be gone.
-                self.messages.append((yield from self._context.message(seq, "reference")))
+                self.messages.append((yield from as_app.message(seq, "reference")))
 
     def _hand_over(self, role: Role, timeout_s: float | None) -> Steps[None]:
         """Leave the turn to another worker. For a question that waits, that takes no request."""
@@ -574,7 +578,7 @@ class TurnCalls:
 
     def _rest(self, ending: Ending | None) -> list[JsonObject]:
         """Return what the node lacks of an answer that is given up."""
-        draft = self.draft
+        draft = self.draft.with_unfinished_calls() if ending else self.draft
         if ending == "stopped" or ending is None:  # The node has only its draft to fill.
             rest = draft.held[:1] or ([draft.message()] if draft.parts else [])
             return self.unreported.attached_to(rest)[-1:]

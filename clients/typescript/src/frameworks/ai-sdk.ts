@@ -55,6 +55,7 @@ import { HANDED_OVER, type Position, relayChunks } from "./relay.js";
 import { type ChatRequest, pageRequest, recoveryOf } from "./requests.js";
 import { definitionsOf, type Step, type StepInput } from "./steps.js";
 import { ToolRuns } from "./tool-runs.js";
+import type { EndedCall } from "./usage.js";
 import { AnswerWriter, type Begun, type Ended } from "./writer.js";
 
 export type { Writer } from "./answer-stream.js";
@@ -72,7 +73,7 @@ export { type WindowHooks, withWindow } from "./steps.js";
 export interface Answer extends Ended, AnswerUsage {
   /** The id under which pages show it. Any call that names a message takes it. */
   id: string;
-  /** The user who has asked: the option `owner`, or the user of `openChat`. */
+  /** The user who has asked: `owner`, the user of `openChat`, or else the one in the account's sums. */
   sender: UserId | undefined;
 }
 
@@ -204,6 +205,11 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
   abortSignal: AbortSignal;
   /** Gives each step of an answer its window. Your own `prepareStep` has to call it. */
   prepareStep: (step: Step) => Promise<StepInput>;
+  /**
+   * Takes a call's usage before its tools run. It has the SDK's older name, so that it does not
+   * replace your own `onLanguageModelCallEnd`, which should call it.
+   */
+  experimental_onLanguageModelCallEnd: (call: EndedCall) => void;
 }
 
 /**
@@ -386,6 +392,7 @@ async function callModel<TOOLS extends ToolSet>(
       allowSystemInMessages: true,
       abortSignal: runs.unguarded.signal,
       prepareStep: (step) => writer.stepInput(step, changes),
+      experimental_onLanguageModelCallEnd: (call) => writer.noteCall(call),
     };
     if (isFirst) await writer.calls.startApproved();
     // A callback that has merged a stream may go on, for example to wait for a title.
@@ -457,7 +464,7 @@ async function callModel<TOOLS extends ToolSet>(
     const timer = setTimeout(close, VERDICT_WAIT_MS);
     try {
       if (writer.answer && options.onAnswer) {
-        const named = { id: begun.shownId, sender: turn.context.checked?.user };
+        const named = { id: begun.shownId, sender: turn.context.checked?.user ?? turn.sender };
         const used = await usageOf(turn);
         await options.onAnswer({ ...writer.answer, ...turn.remedies, ...named, ...used });
       }

@@ -5,10 +5,15 @@ import type { Context } from "../context.js";
 import type { TurnCalls } from "../turn-calls.js";
 
 export interface AnswerUsage {
-  /** The tokens of all its steps, and the last model. */
+  /** The tokens of the steps that it has now, without broken attempts, and the last model. */
   usage: Omit<MessageUsage, "model"> & { model?: string };
   /** Whether the store has counted some of them, because the provider has reported none. */
   usageEstimated: boolean;
+  /**
+   * The same by the seq of each step. For a bill, keep the newest entry for each chat and seq,
+   * because a retry reports the finished steps again.
+   */
+  usageBySeq: Record<number, MessageUsage>;
 }
 
 /** Add up the steps of a turn that has ended. */
@@ -22,11 +27,15 @@ export async function usageOf(turn: TurnCalls<Context>): Promise<AnswerUsage> {
       branch: "all",
       media: "reference",
     } as const;
-    const page = await turn.context.page(read).catch(() => undefined); // The chat may be gone.
+    const asApp = turn.context.forAnswer();
+    asApp.checked = undefined; // A user's reads lack a withdrawn answer.
+    const page = await asApp.page(read).catch(() => undefined); // The chat may be gone.
     for (const message of page?.messages ?? []) steps.set(message.seq, message);
   }
   const billed = [...steps.values()];
-  const reports = billed.flatMap(({ usage }) => usage ?? []);
+  const entries = [...steps].flatMap(([seq, { usage }]) => (usage ? [[seq, usage] as const] : []));
+  const usageBySeq = Object.fromEntries(entries);
+  const reports = Object.values(usageBySeq);
   const sum = (name: Exclude<keyof MessageUsage, "model">) =>
     reports.reduce((total, report) => total + report[name], 0);
   const usage = {
@@ -37,5 +46,6 @@ export async function usageOf(turn: TurnCalls<Context>): Promise<AnswerUsage> {
     cache_write_tokens: sum("cache_write_tokens"),
     reasoning_tokens: sum("reasoning_tokens"),
   };
-  return { usage, usageEstimated: billed.some(({ metadata }) => metadata.usage_estimated) };
+  const usageEstimated = billed.some(({ metadata }) => metadata.usage_estimated);
+  return { usage, usageEstimated, usageBySeq };
 }

@@ -11,6 +11,12 @@ export interface FinishedStep {
   rawFinishReason?: string;
 }
 
+/** What the AI SDK knows when a model's response has ended, before it runs any tool. */
+export interface EndedCall {
+  usage: LanguageModelUsage;
+  modelId: string;
+}
+
 /** Add a finished step's token usage to `usage`. The result names that step's model. */
 export function withStep(usage: MessageUsage | undefined, step: FinishedStep): MessageUsage {
   const { inputTokens, outputTokens, inputTokenDetails, outputTokenDetails } = step.usage;

@@ -44,7 +44,7 @@ import { hasResultNotIn, withoutNewSteering, withRealErrors } from "./step-input
 import { isCutAtLimit } from "./step-limit.js";
 import { StepMessages } from "./step-messages.js";
 import type { Step, StepInput } from "./steps.js";
-import { type FinishedStep, withStep } from "./usage.js";
+import { type EndedCall, type FinishedStep, withStep } from "./usage.js";
 
 const WINDOW = { format: "ai-sdk" } as const;
 
@@ -100,6 +100,8 @@ export class AnswerWriter {
   private readonly reader: AnswerReader;
   /** The steps that the model's stream has finished. */
   private readonly streamed: FinishedStep[] = [];
+  /** The model's calls since the newest step began. The SDK finishes a step only after its tools. */
+  private called: FinishedStep[] = [];
   /** The SDK's list of finished steps, used if the app returns only a stream of UI messages. */
   private listed: readonly FinishedStep[] = [];
   /** The SDK's own list of the running call's steps. Only it gets the last one. */
@@ -245,10 +247,16 @@ export class AnswerWriter {
   noteAskedAgain(): void {
     this.earlier = this.listed;
     this.growing = [];
+    this.called = [];
     this.repeatCount++;
     // The refused response is no step, but its tokens may be billed.
     const refused = this.streamed.splice(this.earlier.length);
     this.billed.usage = refused.reduce(withStep, this.billed.usage);
+  }
+
+  /** Keep the usage that a provider has reported, in case the answer ends while a tool runs. */
+  noteCall({ usage, modelId }: EndedCall): void {
+    this.called.push({ usage, response: { modelId } });
   }
 
   /** Pass the model's stream through, recording each step's token usage for the next save. */
@@ -477,7 +485,9 @@ export class AnswerWriter {
     messages = await Promise.all(messages.map((each) => withModelOutputs(each, this.tools)));
     messages = messages.map(withInnerFitted);
     const message = messages.at(-1);
-    const { steps, billed } = this;
+    const { billed } = this;
+    const isStepOpen = this.steps.length === this.listed.length;
+    const steps = isStepOpen ? [...this.steps, ...this.called] : this.steps;
     const hasFinished = messages.length > 1;
     const end = hasFinished ? Math.min(this.reader.stepCount, steps.length) : steps.length;
     const usages = [
@@ -538,6 +548,7 @@ export class AnswerWriter {
   async stepInput(step: Step, changes: AppChanges): Promise<StepInput> {
     const { stepNumber, initialInstructions: instructions, responseMessages } = step;
     this.growing = step.steps;
+    this.called = [];
     this.listed = [...this.earlier, ...step.steps];
     const hasNews = stepNumber || instructions || responseMessages.length;
     if (!hasNews) return {};

@@ -492,6 +492,7 @@ async def _respond(
         undecided=turn.undecided if turn.undecided and call.may_read else UNSET,
         started=[*turn.started] or UNSET,
         needs_approval=turn.guarded or UNSET,
+        sender=turn.sender if turn.sender and call.may_read else UNSET,
         silent=turn.is_silent or UNSET,
         token=token if turn.is_own else UNSET,
         question_seq=turn.question_seq or UNSET,

@@ -153,6 +153,8 @@ class TurnResponse(msgspec.Struct, frozen=True):
     """The calls that wait for a person's decision, without the tool parts of a UI message."""
     needs_approval: tuple[str, ...] | UnsetType = UNSET
     """For the writer, after a begin: the tools of which it gets no call undecided."""
+    sender: str | UnsetType = UNSET
+    """For the writer, after a begin: the user for whom the answer counts in its account."""
     silent: Literal[True] | UnsetType = UNSET
     """The turn's writer has not been heard since your retry. Wait with the same `token`: if it is
     dead, you get the turn."""

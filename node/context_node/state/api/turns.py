@@ -330,3 +330,5 @@ class TurnResult(msgspec.Struct, frozen=True):
     """The reason, if the answer was withdrawn."""
     unchecked: list[Unchecked] | None = None
     """For a writer with checks who has asked for a window: what it must check first."""
+    sender: str | None = None
+    """For the writer: the user for whom the turn counts, if it has a bill."""

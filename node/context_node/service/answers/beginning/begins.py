@@ -139,7 +139,8 @@ class Begins:
         await self.needs.pause_if_due(ref, request.token)
         if not ref.is_run_by(request.token):
             return replace(result, state=ref.turn.state_for(request.token), is_own=False)
-        return replace(result, guarded=ref.turn.guarded)
+        sender = None if ref.turn.bill is None else ref.turn.bill.user
+        return replace(result, guarded=ref.turn.guarded, sender=sender)
 
     async def _with_query(self, ref: ContextRef, result: TurnResult) -> TurnResult:
         """Add the text for which to find passages, unless the answer goes on with its earlier ones.
