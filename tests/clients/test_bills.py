@@ -86,6 +86,46 @@ def test_arguments_that_break_off_count_and_do_not_run(
     assert ran == []
 
 
+CACHED = {"input_tokens": 200, "cache_read_input_tokens": 800, "output_tokens": 1}
+FIRST_EVENTS = {
+    "openai": {"model": "other", "choices": [{"delta": {"role": "assistant", "content": ""}}]},
+    "anthropic": {"type": "message_start", "message": {"model": "other", "usage": CACHED}},
+    "openai-responses": {"type": "response.created", "response": {"model": "other"}},
+}
+
+
+@pytest.mark.parametrize("format", FIRST_EVENTS)
+def test_a_stream_that_breaks_before_its_first_word_counts_its_input(
+    store: Store, chat: Context, format: Any
+) -> None:
+    sizes = []
+
+    def ask(window: Window[Any]) -> Iterator[object]:
+        sizes.append(window.used_tokens)
+        yield FIRST_EVENTS[format]
+        raise ConnectionError
+
+    answer = chat.respond(QUESTION, ask, format=format, account=chat.id).result()
+
+    usage = Usage(1000, 0, "other", 800) if format == "anthropic" else Usage(sizes[0], 0, "other")
+    assert (answer.ending, answer.usage, answer.usage_estimated) == ("failed", usage, True)
+    assert store.usage(account=chat.id).total.estimated_input_tokens == usage.input_tokens
+    assert chat.window(format).used_tokens == sizes[0]
+    assert chat.respond(QUESTION, lambda _: FINAL).result().text == "On its way."
+
+
+@pytest.mark.parametrize("events", [[], [FIRST_EVENTS["openai"], {"error": {"message": "Busy"}}]])
+def test_a_request_that_is_lost_or_refused_counts_nothing(
+    store: Store, chat: Context, events: list[object]
+) -> None:
+    def ask(_: Window[Any]) -> Iterator[object]:
+        yield from events
+        raise ConnectionError
+
+    assert chat.respond(QUESTION, ask, account=chat.id).result().ending == "failed"
+    assert booked(store, chat) == 0
+
+
 def test_a_withdrawn_answer_has_its_id_and_its_usage(store: Store, chat: Context) -> None:
     def ask(_: Window[Any]) -> Iterator[str]:
         yield "It is on its way."

@@ -73,6 +73,9 @@ export class FrameworkError extends Error {
 /** A symbol, so that JSON leaves it out of a request. */
 export const ERROR_TYPE = Symbol();
 
+/** Marks a failure of a response that its provider had begun to send. */
+export const IS_CUT = Symbol();
+
 /** Marks a refusal whose request ends with a tool's result. */
 export const FOLLOWS_TOOLS = Symbol();
 const TOOL_RESULT = /("role":"tool|tool_?result|_call_output|functionResponse)"/i;
@@ -84,6 +87,7 @@ export interface Failure {
   error?: string;
   cause: string;
   [ERROR_TYPE]?: string;
+  [IS_CUT]?: boolean;
   refusal?: Refusal;
   withdraw?: "answer" | "question" | "unanswered";
 }
@@ -116,6 +120,7 @@ export function failureOf(error: unknown, reason?: string): Failure {
     error: reason?.slice(0, CHARS_MAX) || undefined,
     cause: causeOf(error).slice(0, CHARS_MAX),
     [ERROR_TYPE]: error instanceof Error ? error.name : undefined,
+    [IS_CUT]: !refusal && statusOf(error) === 200,
   };
   if (!(error instanceof Withdrawn)) return { ...failure, refusal };
   const withdraw = error instanceof Rejected ? "question" : "answer";
@@ -155,7 +160,7 @@ export function reasonForUser(error: any): string | undefined {
   if (error?.name === "TimeoutError") return "The answer has taken too long. Try again.";
   const status = statusOf(error);
   if (!status) return undefined;
-  if (status < 300) return "The answer broke off. Try again."; // The provider had begun to send it.
+  if (status === 200) return "The answer broke off. Try again."; // The provider had begun to send it.
   return `The model's provider has responded with the status ${status}. Try again.`;
 }
 

@@ -102,6 +102,39 @@ test("an answer that is withdrawn in its text has the store's estimate", async (
   assert((await booked()) > 0);
 });
 
+const FIRST_EVENT = { type: "response-metadata", modelId: "other" };
+
+for (const earlier of [[], [CALLING]]) {
+  test(`a stream that breaks before a word counts its input, after ${earlier.length} steps`, async () => {
+    const { answers, send, retry, booked } = billedChat([
+      ...earlier,
+      [FIRST_EVENT, BROKEN.at(-1)],
+      FINAL,
+    ]);
+    await send();
+    const tokens = await booked();
+    assert(tokens > 1100 * earlier.length);
+    assert.deepEqual([answers[0]?.usageEstimated, answers[0]?.usage.model], [true, "other"]);
+    await retry();
+    assert.deepEqual([await booked(), answers[1]?.usageEstimated], [tokens + 1100, false]);
+  });
+}
+
+test("so does one whose SDK holds its first event back, as OpenAI's does", async () => {
+  const { send, booked } = billedChat([() => assert.fail(new APICallError(cut))]);
+  await send();
+  assert((await booked()) > 0);
+});
+
+test("a request that is lost or refused counts nothing", async () => {
+  const lost = () => assert.fail("The connection was refused.");
+  for (const response of [lost, [FIRST_EVENT, { type: "error", error: { message: "Busy" } }]]) {
+    const { send, booked } = billedChat([response]);
+    await send();
+    assert.equal(await booked(), 0);
+  }
+});
+
 test("the steps of all attempts add up to the store's sums", async () => {
   const { answers, send, retry, booked } = billedChat([CALLING, BROKEN, FINAL]);
   await send();

@@ -66,6 +66,8 @@ class Chunks:
         """Its calls of functions so far, by their index in the output."""
         self._begun: Counter[str] = Counter()
         """How many items of each type that API has announced."""
+        self._created: Any = None
+        """Its response as the first event has it."""
         self._whole: Any = None
         self._last: Any = None
         self._more: list[str] = []
@@ -112,6 +114,19 @@ class Chunks:
             raise BrokenStream("The model's stream has ended before its answer did.")
         check_has_text(response, text)
         return response
+
+    def input_usage(self, window_tokens: int) -> JsonObject | None:
+        """Return what the request has used, if its model has begun. Only Claude reports that in
+        its first event, so for other models it is the size of the window."""
+        if (begun := self._message or self._completion or self._created) is None:
+            return None
+        reported = _field(self._message, "usage") or {}
+        read = reported.get("cache_read_input_tokens") or 0
+        written = reported.get("cache_creation_input_tokens") or 0
+        input_tokens = (reported.get("input_tokens") or 0) + read + written
+        usage = {"input_tokens": input_tokens or window_tokens, "output_tokens": 0}
+        usage |= {"cache_read_tokens": read, "cache_write_tokens": written}
+        return {**usage, "model": model} if (model := _field(begun, "model")) else usage
 
     def unfinished_calls(self) -> list[JsonObject]:
         """Return the calls of a response that has not ended, as tool parts that cannot run."""
@@ -214,6 +229,8 @@ class Chunks:
 
     def _add_response_event(self, kind: str, event: Any) -> str:
         match kind.removeprefix("response."):
+            case "created":
+                self._created = _field(event, "response")
             case "output_text.delta" | "refusal.delta":
                 return str(_field(event, "delta"))
             case "reasoning_text.delta" | "reasoning_summary_text.delta":

@@ -7,7 +7,7 @@ from typing import Self
 from contextstore.core.chunks import Chunks
 from contextstore.core.items import is_by_model
 from contextstore.core.messages import JsonObject
-from contextstore.core.ui_parts import with_partial_input
+from contextstore.core.ui_parts import is_tool_part, with_partial_input
 
 
 @dataclass
@@ -25,6 +25,8 @@ class Draft:
     has one empty text."""
     chunks: Chunks | None = None
     """The model's response so far. Its calls are stored only once it is whole, or given up."""
+    window_tokens: int = 0
+    """The size of the window that has caused that response, or 0 if that is unknown."""
 
     @property
     def text(self) -> str:
@@ -59,7 +61,18 @@ class Draft:
     def with_unfinished_calls(self) -> Self:
         """Return the draft with the calls that the model was writing, whose tokens count."""
         calls = self.chunks.unfinished_calls() if self.chunks else []
-        return replace(self, parts=[*self.parts, *calls], chunks=None)
+        return replace(self, parts=[*self.parts, *calls])
+
+    def with_input_usage(self) -> Self:
+        """Return a draft that counts its window, if the model has begun and said nothing. The node
+        cannot tell that from a request that never arrived."""
+        is_silent = not (self.held or any(map(is_output, self.parts)))
+        if not (is_silent and self.chunks and self.window_tokens):
+            return self
+        if (usage := self.chunks.input_usage(self.window_tokens)) is None:
+            return self
+        fields = {**self.fields, "usage": usage, "metadata": {"usage_estimated": True}}
+        return replace(self, parts=self.parts or [{"type": "text", "text": ""}], fields=fields)
 
     def message(self) -> JsonObject:
         """Return the draft as a finished message."""
@@ -83,6 +96,9 @@ class Bill:
     def __init__(self) -> None:
         self._by_model: dict[str | None, Counter[str]] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._by_model)
+
     def add(self, usage: JsonObject) -> None:
         counts = {name: count for name, count in usage.items() if name != "model" and count}
         self._by_model.setdefault(usage.get("model"), Counter(input_tokens=0)).update(counts)
@@ -99,6 +115,10 @@ class Bill:
             messages = [*messages[:-1], {**messages[-1], "usage": reports.pop()}]
         empty = [{"role": "assistant", "content": "", "usage": each} for each in reports]
         return [*messages[:-1], *empty, *messages[-1:]]
+
+
+def is_output(part: JsonObject) -> bool:
+    return is_tool_part(part) or bool(part.get("text"))
 
 
 def _takes_usage(message: JsonObject) -> bool:

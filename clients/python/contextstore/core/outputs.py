@@ -9,7 +9,7 @@ from typing import Any
 
 from contextstore.core.chunks import Chunks
 from contextstore.core.contexts import WindowRead
-from contextstore.core.drafts import Draft
+from contextstore.core.drafts import Draft, is_output
 from contextstore.core.endings import Ending, reasons_in
 from contextstore.core.errors import Stopped
 from contextstore.core.exchange import Steps
@@ -87,7 +87,7 @@ class Output:
         """Whether the model has said anything, or `ask` was given calls to run."""
         draft = self._turn.draft
         has_steps = self._ui is not None and bool(draft.held)
-        has_output = has_steps or any(map(_is_output, draft.parts))
+        has_output = has_steps or any(map(is_output, draft.parts))
         return self._is_resuming or self._has_stored or has_output
 
     def may_ask_again(self, refusal: JsonObject | None, error: Exception | None) -> Steps[bool]:
@@ -199,6 +199,7 @@ class Output:
     def _add_chunk(self, item: Any) -> Steps[None]:
         draft = self._turn.draft
         chunks = draft.chunks = self._chunks = self._chunks or Chunks()
+        draft.window_tokens = 0 if self._has_stored else self._window.used_tokens
         self._has_sdk_chunks |= not isinstance(item, str)
         known = len(chunks.reasoning)
         text = chunks.add(item)
@@ -348,7 +349,7 @@ class Output:
     def _begin_step(self, ui: UiParts) -> None:
         """Finish the draft, unless one of its calls or texts is still open."""
         draft = self._turn.draft
-        if not any(map(_is_output, draft.parts)):
+        if not any(map(is_output, draft.parts)):
             return
         if ui.has_open_text or any(map(is_waiting, draft.parts)):
             draft.parts.append(STEP_START)
@@ -364,7 +365,7 @@ class Output:
         assert self._ui is not None
         yield from self._check_not_refused()
         self._ui.end_texts()
-        if draft.held and not any(map(_is_output, draft.parts)):  # The last step is empty.
+        if draft.held and not any(map(is_output, draft.parts)):  # The last step is empty.
             last = draft.held.pop()
             _note_metadata(draft, {**last.get("metadata", {}), **draft.fields.get("metadata", {})})
             draft.fields = {**last, **draft.fields}
@@ -421,10 +422,6 @@ class Output:
 def _is_receipt(chunk: JsonObject) -> bool:
     is_result = chunk["type"].startswith("tool-output-") and not chunk.get("preliminary")
     return is_result and size_of(chunk.get("output")) <= RECEIPT_BYTES
-
-
-def _is_output(part: JsonObject) -> bool:
-    return is_tool_part(part) or bool(part.get("text"))
 
 
 def _note_metadata(draft: Draft, metadata: JsonObject) -> None:

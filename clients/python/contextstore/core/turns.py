@@ -514,10 +514,12 @@ class TurnCalls:
         # A write that was cancelled may have stored the text already, and refused text would take
         # the ending with it.
         is_refused = isinstance(error, (*REFUSALS.values(),))
-        if role != "writing" and not (is_refused or is_over) and (rest := self._rest(ending)):
-            body["messages"] = rest
         if ending == "failed":
             body |= failure_fields(error)
+        is_broken = ending == "failed" and "refusal" not in body
+        has_rest = role != "writing" and not (is_refused or is_over)
+        if has_rest and (rest := self._rest(ending, is_broken)):
+            body["messages"] = rest
         if isinstance(error, Rejected) and not self.is_searching:
             body["withdraw"] = "unanswered"  # The guard may mean any question of the window's end.
         try:
@@ -576,9 +578,12 @@ class TurnCalls:
         send = partial(self._context.send, "POST", self.lease.path, timeout_s=timeout_s)
         return send_results(lambda each: send(body=each), self._completed(body))
 
-    def _rest(self, ending: Ending | None) -> list[JsonObject]:
-        """Return what the node lacks of an answer that is given up."""
+    def _rest(self, ending: Ending | None, is_broken: bool) -> list[JsonObject]:
+        """Return what the node lacks of an answer that is given up. It `is_broken` if it has failed
+        without a refusal of its provider."""
         draft = self.draft.with_unfinished_calls() if ending else self.draft
+        if is_broken and not self.unreported:
+            draft = draft.with_input_usage()
         if ending == "stopped" or ending is None:  # The node has only its draft to fill.
             rest = draft.held[:1] or ([draft.message()] if draft.parts else [])
             return self.unreported.attached_to(rest)[-1:]

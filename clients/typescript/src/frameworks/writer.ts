@@ -17,6 +17,7 @@ import {
   type Failure,
   failureOf,
   FOLLOWS_TOOLS,
+  IS_CUT,
   type Refusal,
   type Withdrawn,
 } from "../failures.js";
@@ -428,7 +429,8 @@ export class AnswerWriter {
   }
 
   private async storeEnd(ending: Ending, failure?: Failure): Promise<void> {
-    const rest = this.draft.rest(this.newest);
+    let rest = this.draft.rest(this.newest);
+    if (failure?.[IS_CUT]) rest = this.withInputUsage(rest);
     // After tool calls, the browser may ask for the next step of the same message.
     const calls = ending === "completed" || ending === "step_limit" ? lastCalls(rest) : [];
     const undecided = undecidedCalls(calls);
@@ -442,6 +444,22 @@ export class AnswerWriter {
     const marked = isLost && { metadata: { ...(rest.metadata as object), [UNRECEIVED]: true } };
     await this.store([{ ...rest, ...marked, open: calls.length > 0 }], fields);
     this.isVerdictSent = Boolean(failure?.withdraw);
+  }
+
+  /**
+   * Count the window of a model that has begun, and broken off before its first word. The node
+   * cannot tell that from a request that never arrived.
+   */
+  private withInputUsage(rest: UIMessage): UIMessage {
+    const { steps, usage } = this.billed;
+    const calls = [...this.steps.slice(steps), ...this.called];
+    const isReported = usage || calls.some((call) => call.usage.inputTokens);
+    const hasOutput = rest.parts.some(
+      (part: any) => part.text || part.toolCallId || part.mediaType,
+    );
+    if (this.askedAt !== steps || isReported || hasOutput) return rest;
+    this.billed.usage = { input_tokens: this.window.used_tokens, output_tokens: 0 } as MessageUsage;
+    return { ...rest, metadata: { ...(rest.metadata as object), usage_estimated: true } };
   }
 
   /** Leave the turn to another worker, which keeps the calls that have their results. */

@@ -37,7 +37,7 @@ the size of the first window that was refused with them, as `refused_tokens`."""
 KEPT: Final = "kept"
 """True in the messages that tell the model what a withdrawn answer has done."""
 ESTIMATED: Final = "usage_estimated"
-"""True if the message's `usage` is the node's count, because a stop came before the provider's."""
+"""True if the message's `usage` is an estimate, because the provider's report has not come."""
 
 OF_TURN: Final = TURN, JOINED, REGENERATE
 """The marks that all messages of one answer share."""

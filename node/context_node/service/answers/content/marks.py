@@ -52,6 +52,11 @@ def without_estimate(message: NewMessage) -> NewMessage:
     return with_fields(message, {ESTIMATED: None}) if ESTIMATED in message.metadata else message
 
 
+def without_billed_estimate(message: NewMessage) -> NewMessage:
+    """A writer's own estimate must not calibrate our count, as a provider's report does."""
+    return replace(message, billed_tokens=0) if ESTIMATED in message.metadata else message
+
+
 def with_fields(message: NewMessage, fields: Mapping[str, Any]) -> NewMessage:
     """Return a message with these fields in its metadata. A field that is None is removed."""
     metadata = {name: value for name, value in message.metadata.items() if name not in fields}

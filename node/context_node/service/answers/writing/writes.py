@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.service.answers.content import calls, tool_parts
+from context_node.service.answers.content import calls, marks, tool_parts
 from context_node.service.answers.content.messages import stays_open
 from context_node.service.answers.content.responses import Verdict, judge, stored_ids
 from context_node.service.answers.entries.steps import Change
@@ -108,7 +108,8 @@ def of_end(end: End, situation: Situation) -> Meaning:
     else:
         verdict = Verdict([] if draft is None else [draft], end.ending)
     change = _change(output, verdict, situation)
-    return Meaning(verdict.messages, dataclasses.replace(change, error=end.error, cause=end.cause))
+    messages = [*map(marks.without_billed_estimate, verdict.messages)]
+    return Meaning(messages, dataclasses.replace(change, error=end.error, cause=end.cause))
 
 
 def without_inner_refusal(end: End, turn: Turn) -> End:
