@@ -222,3 +222,19 @@ async def test_a_takeover_counts_the_call_whose_text_it_drops(tmp_path: Path, te
         assert await booked(talk) == ((2, 9, 2) if text else (1, 7, 1))
         assert await of_account(talk) == (1, 770, 3 if text else 0)
         assert await estimated_seqs(talk) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("has_found", "expected"), [(False, (0, 0, 0)), (True, (1, 2, 0))])
+async def test_a_stop_counts_a_window_only_once_its_passages_are_given(
+    tmp_path: Path, has_found: bool, expected: tuple[int, int, int]
+) -> None:
+    async with talking(tmp_path) as talk:
+        await talk.ask(QUESTION, window=WINDOW, passages=True, searches=True)
+        if has_found:
+            await talk.write("q", passages=[], window=WINDOW)
+
+        await talk.call("POST", "/stop")
+        await talk.write("q", ending="stopped")
+
+        assert await booked(talk) == expected

@@ -93,6 +93,7 @@ class Begins:
             user = owners.require_sender(ref, request, owner)
             append = replace(append, create=False)
         asked = [senders.signed(each, user, request.name) for each in append.messages]
+        searches = "passages" in request.checks
         if ref.replica.level() < SCREENING_LEVEL and "guard" not in request.checks:
             request = replace(request, checks=())
         elif ref.replica.level() < SCREENING_LEVEL:  # The node of the request has heard first.
@@ -108,6 +109,8 @@ class Begins:
             self.log.answers.note_asked(self.log.answers.of(ref.replica, ref.id), request.token)
         if result.is_own and request.wants_query:
             result = await self._with_query(ref, result)
+            if searches and result.query is not None:
+                self.log.answers.of(ref.replica, ref.id).searching_token = request.token
         envelope = Envelope(request.token, append, read, timeout_s)
         step = await self.replies.with_next(ref, envelope, result)
         return replace(step, incarnation=incarnation)

@@ -159,8 +159,8 @@ class Estimates:
         """Whether a stop has met the model before its first word. After any other ending without
         a word, its provider has refused the request, or has never got it."""
         is_stopped = Marks.of(message.metadata).ending == "stopped"
-        is_rejected = self.live.rejecting_token == self._token
-        return is_stopped and bool(self.change.replaces_seq) and not is_rejected
+        is_unasked = self._token in (self.live.rejecting_token, self.live.searching_token)
+        return is_stopped and bool(self.change.replaces_seq) and not is_unasked
 
     async def _revised(self, message: NewMessage, before: TokenUsage) -> NewMessage:
         """Return the next form of an open message that has an estimate."""

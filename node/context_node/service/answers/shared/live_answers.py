@@ -110,6 +110,8 @@ class LiveContext:
         self.loop: OwnLoop | None = None
         self.rejecting_token: str | None = None
         """The writer whose guard has objected to a question, instead of asking its model."""
+        self.searching_token: str | None = None
+        """The writer who has yet to give the passages with which it will ask its model."""
         self.verdict_hold = VerdictHold()
         self._waiters: dict[asyncio.Event, Callable[[], bool]] = {}
 

@@ -232,6 +232,7 @@ class Writers:
     ) -> _Done:
         news = await self.refusals.note_output(ref, given.output)
         await self.log.add_passages(ref, envelope.append, given.passages, given.limits)
+        self.log.answers.of(ref.replica, ref.id).searching_token = None
         return _Done(news=news)
 
     async def _remedy(self, ref: ContextRef, envelope: Envelope, refused: Refused) -> _Done:
