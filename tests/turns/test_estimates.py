@@ -238,3 +238,15 @@ async def test_a_stop_counts_a_window_only_once_its_passages_are_given(
         await talk.write("q", ending="stopped")
 
         assert await booked(talk) == expected
+
+
+@pytest.mark.slow
+async def test_a_providers_event_is_no_output(tmp_path: Path) -> None:
+    async with talking(tmp_path) as talk:
+        details = {"anthropic": {"id": "msg_1", "usage": REPORTED}}
+        event = {"type": "custom", "kind": "anthropic.message_start", "providerMetadata": details}
+        await talk.ask(QUESTION, window=WINDOW)
+        await talk.write("q", [{"id": "u", "role": "assistant", "parts": [event]}], ending="failed")
+
+        usage = (await talk.stored())[1]["usage"]
+        assert (round(usage["input_tokens"] / 100), usage["output_tokens"]) == (2, 0)

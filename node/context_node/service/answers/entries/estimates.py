@@ -26,6 +26,7 @@ from context_node.state.api.requests import Append
 from context_node.state.api.sent import Sent, decode_sent
 from context_node.state.shard.turns import TurnChange
 from context_windows.formats.reading.usage import COUNT_MAX, UNKNOWN_MODEL, TokenUsage
+from context_windows.messages.parts import RESULT, part_kind, summary_provider
 from context_windows.preparation.new_messages import NewMessage, Part
 
 
@@ -141,10 +142,9 @@ class Estimates:
             if message.role != "assistant":
                 loop = OwnLoop(loop.token, loop.unbilled)
             elif has_content(message.parts) or self._was_thinking(message):
-                has_calls = any(tool_parts.among(message.parts))
-                output = (
-                    await self._tokens(_without_results(message), sent) if has_calls else tokens
-                )
+                written = _written(message)
+                is_whole = written.parts == message.parts
+                output = tokens if is_whole else await self._tokens(written, sent)
                 if not loop.is_reported:
                     added = TokenUsage(
                         _model(sent), 0 if loop.is_in_call else window_tokens, output
@@ -167,11 +167,13 @@ class Estimates:
         if message.usage not in (None, before):
             return marks.without_estimate(message)
         sent = requests.before_draft(self.ref, self.change.replaces_seq)
-        old = await self._tokens(_without_results(self._replaced.as_new()), sent)
-        new = await self._tokens(_without_results(message), sent)
+        old = await self._tokens(_written(self._replaced.as_new()), sent)
+        new = await self._tokens(_written(message), sent)
         return _with_estimate(message, _sum(before, TokenUsage(before.model, 0, max(0, new - old))))
 
     async def _tokens(self, message: NewMessage, sent: Sent) -> int:
+        if not message.parts:
+            return 0
         (counted,) = await self.preparer.make([message], sent.tokenizer, False, sent.model)
         return sum(part.tokens for part in counted.parts)
 
@@ -220,8 +222,16 @@ def _bearer(messages: Sequence[NewMessage]) -> int | None:
     return max(spoken or positions, default=None)
 
 
-def _without_results(message: NewMessage) -> NewMessage:
-    return replace(message, parts=[*map(_call_alone, message.parts)], source=None)
+def _written(message: NewMessage) -> NewMessage:
+    """Return a message with only what its model has written."""
+    parts = [_call_alone(part) for part in message.parts if _is_written(part)]
+    return replace(message, parts=parts, source=None)
+
+
+def _is_written(part: Part) -> bool:
+    """The AI SDK keeps a provider's events as `custom` parts, such as the start of a response."""
+    is_event = part["type"] == "custom" and not summary_provider(part)
+    return not is_event and part_kind(part) != RESULT
 
 
 def _call_alone(part: Part) -> Part:
