@@ -210,3 +210,22 @@ async def test_without_one_shard_the_others_decide_and_the_node_counts_that(
 
         assert (await begin(talk, message=question("b"), **ONE_ANSWER)).status == 403
         assert one.node.service.limit_gate.unchecked == 2
+
+
+@pytest.mark.slow
+async def test_a_forks_first_retry_of_a_copied_answer_counts(tmp_path: Path) -> None:
+    terms: dict[str, Any] = {"account": "acme", "limits": [limit(answers=2)]}
+    async with served(tmp_path) as one:
+        talk = Talk(one)
+        await talk.ask("q", **terms)
+        await talk.write("q", MODEL.answer("Half"), ending="failed")
+        first, second = [Talk(one, (await talk.call("POST", "/fork"))["id"]) for _ in range(2)]
+
+        for token in "retry", "again":
+            begun = await first.ask("q", token=token, retry=True, **terms)
+            assert begun["token"] == token
+            await first.write(token, ending="failed")
+        refused = await begin(second, question="q", retry=True, **terms)
+
+        assert refused.status == 403
+        assert (await usage(one))["total"]["answers"] == 2

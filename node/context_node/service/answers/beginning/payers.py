@@ -1,7 +1,8 @@
 """Decides who pays for a turn, and asks that payer's limits.
 
-- A new question and a regeneration count one answer, and must pass all limits.
-- A retry and a continuation count none, and must pass those on tokens and cost.
+- A new question and a regeneration count one answer, and must pass all limits. So does a fork's
+  retry of an answer that it has copied.
+- Any other retry and a continuation count none, and must pass those on tokens and cost.
 - An approval, a takeover and a repeat are never refused.
 """
 

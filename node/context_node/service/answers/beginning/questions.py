@@ -252,10 +252,12 @@ class Questions:
                 return await self._go_on(ref, writer, question, answer, cut_seq=0, is_new=True)
             case "retry" if answer.is_withdrawn:  # Nothing may go on from its words.
                 writer = replace(writer, regenerate=f"retry-{answer.newest.seq}")
-                return await regenerate(self.log, history, writer, question, answer, is_retry=True)
+                is_retry = not _is_inherited(ref, answer)
+                return await regenerate(self.log, history, writer, question, answer, is_retry)
             case "retry":
-                await payers.admit_call(ref, question.sender)
-                result = await self._go_on(ref, writer, question, answer, answer.retry_seq)
+                is_new, cut_seq = _is_inherited(ref, answer), answer.retry_seq
+                await (payers.admit_answer if is_new else payers.admit_call)(ref, question.sender)
+                result = await self._go_on(ref, writer, question, answer, cut_seq, is_new=is_new)
                 if added is not None:
                     await added.copy(self.log, ref)
                 return result
@@ -327,7 +329,7 @@ class Questions:
         is_new: bool = False,
     ) -> TurnResult:
         """Start a turn that goes on from `answer`. Its messages from `cut_seq` on are left on a
-        branch; with 0, all stay. It `is_new` if no turn has begun this answer yet."""
+        branch; with 0, all stay. It `is_new` if no turn of this chat has begun the answer."""
         ref.check_answerable(question)
         if ref.state == "paused":  # It belongs to another question.
             await self.log.interrupt(ref, "stopped")
@@ -424,6 +426,13 @@ def _is_newest(ref: ContextRef, answer: Answer) -> bool:
     """Whether `answer` is that of the context's newest turn."""
     turn = ref.newest
     return turn is not None and bool(answer.messages) and answer.newest.seq == turn.last_seq
+
+
+def _is_inherited(ref: ContextRef, answer: Answer) -> bool:
+    """Whether a fork has only copied `answer`. Each fork could make another whole answer of it.
+    After a retry that has failed without a word, the copy is back, but has been counted."""
+    has_tried = ref.newest is not None and ref.turn.last.seq == answer.last.seq
+    return answer.newest.seq <= ref.meta.history.copied_seq and not has_tried
 
 
 def _parent(ref: ContextRef, append: Append) -> int:
