@@ -250,3 +250,50 @@ async def test_a_providers_event_is_no_output(tmp_path: Path) -> None:
 
         usage = (await talk.stored())[1]["usage"]
         assert (round(usage["input_tokens"] / 100), usage["output_tokens"]) == (2, 0)
+
+
+def in_page(state: str, *later: Json, usage: Json | None = None) -> Json:
+    """A UI message with a call of a tool that the page runs."""
+    tool: Json = {"type": "tool-find", "toolCallId": "a", "state": state, "input": {}}
+    tool |= {"output": "Found."} if state == "output-available" else {}
+    parts = [{"type": "step-start"}, {"type": "text", "text": WORDS}, tool, *later]
+    return {"id": "u", "role": "assistant", "parts": parts} | ({"usage": usage} if usage else {})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("first", "second", "ending", "tokens"),
+    [
+        (None, None, "completed", (5, 2)),
+        (None, None, "stopped", (5, 2)),
+        (None, REPORTED, "completed", (9, 2)),
+        (REPORTED, None, "failed", (10, 2)),
+        (REPORTED, REPORTED, "completed", (14, 1)),
+    ],
+)
+async def test_both_calls_around_a_tool_of_the_page_are_counted(
+    tmp_path: Path, first: Json | None, second: Json | None, ending: str, tokens: tuple[int, int]
+) -> None:
+    async with talking(tmp_path) as talk:
+        path, window = "/turns/{}/messages?format=ai-sdk", {"format": "ai-sdk"}
+        await talk.ask(QUESTION, window=window, account="acme")
+        paused = [in_page("input-available", usage=first)]
+        await talk.call("POST", path.format("q"), messages=paused, open=True, pause=True)
+        assert await booked(talk) == (1, 7 if first else 2, 1)
+
+        request = {"message": in_page("output-available")}
+        begin = "/turns?format=ai-sdk&user=ann"
+        begun = await talk.call("POST", begin, token="next", request=request, window=window)
+        usage = begun["draft"]["usage"]
+        usage |= {name: usage[name] + count for name, count in (second or {}).items()}
+        step = {"type": "step-start"}, {"type": "text", "text": WORDS}
+        if ending == "stopped":
+            await talk.call("POST", "/stop")
+        whole = [in_page("output-available", *step, usage=usage)]
+        await talk.call("POST", path.format("next"), messages=whole, ending=ending)
+
+        assert (await booked(talk))[1:] == tokens
+        assert await estimated_seqs(talk) == ([] if first and second else [2])
+        total = (await account_usage(talk.one))["total"]
+        stored = (await talk.stored())[1]["usage"]
+        assert total["tokens"] == stored["input_tokens"] + stored["output_tokens"]

@@ -133,6 +133,11 @@ def has_content(parts: Sequence[Part]) -> bool:
     return not all(describe_part(part, 0).is_unseen() for part in parts)
 
 
+def content_parts(parts: Sequence[Part]) -> list[Part]:
+    """Return the parts that a model could see."""
+    return [part for part in parts if has_content([part])]
+
+
 def stays_open(message: NewMessage) -> bool:
     """Whether the writer will send this message again, as the AI SDK does with each tool result."""
     return message.open or bool(message.id and tool_parts.waiting_ids(message.parts))

@@ -15,10 +15,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.service.answers.content import marks, tool_parts
-from context_node.service.answers.content.messages import Stored, has_content
+from context_node.service.answers.content.messages import Stored, content_parts, has_content
 from context_node.service.answers.entries import requests
 from context_node.service.answers.shared.context_ref import ContextRef
-from context_node.service.answers.shared.live_answers import LiveContext, OwnLoop
+from context_node.service.answers.shared.live_answers import EarlierCalls, LiveContext, OwnLoop
 from context_node.service.preparation import MessagePreparer
 from context_node.state.api.accounts import ACCOUNTS_LEVEL
 from context_node.state.api.marks import ESTIMATED, Marks
@@ -50,17 +50,30 @@ class Estimates:
         `is_in_loop`, its writer goes on without asking for a window."""
         opened = self.ref.meta.open_message(self.change.replaces_seq)
         before = None if opened is None else opened.usage
+        earlier, first = self._earlier, append.messages[0]
+        if earlier is not None and first.usage == earlier.usage:  # The writer only repeats it.
+            first = replace(first, usage=None)
+            append = self._with(append, 0, first)
+        if earlier is not None and self._was_running:
+            append = self._with(append, 0, await self._continued(first, earlier))
+            append, loop = await self._with_new_calls(append, is_in_loop, start=1)
+            return Estimated(append, loop or (OwnLoop(self._token) if is_in_loop else None))
         if before is not None and ESTIMATED in self._replaced.metadata:
-            first = await self._revised(append.messages[0], before)
+            first = await self._revised(first, before)
             return Estimated(self._with(append, 0, first), self.live.loop)
+        return await self._with_new_calls(append, is_in_loop, is_reported=before is not None)
 
+    async def _with_new_calls(
+        self, append: Append, is_in_loop: bool, start: int = 0, is_reported: bool = False
+    ) -> Estimated:
+        """Estimate the calls that have written the messages from position `start` on."""
         messages = [
             message if message.usage else marks.without_estimate(message)
-            for message in append.messages
+            for message in append.messages[start:]
         ]
-        append, loop = replace(append, messages=messages), self._loop
-        is_reported = before is not None or any(message.usage for message in messages)
-        finished = [*filter(_is_finished, messages)]
+        append, loop = replace(append, messages=[*append.messages[:start], *messages]), self._loop
+        is_reported = is_reported or any(message.usage for message in messages)
+        finished = [*filter(self._is_finished, messages)]
         if not (finished or is_reported):
             return Estimated(append, self.live.loop)
         if (sent := self._sent(finished)) is None:
@@ -71,15 +84,16 @@ class Estimates:
             is_in_call = bool(finished) and _may_go_on(finished[-1])
             loop = OwnLoop(loop.token, is_in_call=is_in_call, is_reported=is_in_call)
         else:
-            loop = await self._counted(loop, sent, finished)
+            caused = finished if start else self._caused(sent, finished)
+            loop = await self._counted(loop, sent, caused)
         if is_in_loop:
             return Estimated(append, loop)
         if loop.unbilled is None:
             return Estimated(append, None if finished else self.live.loop)
-        if (position := _bearer(messages)) is None:
+        if (position := self._bearer(messages)) is None:
             return Estimated(append, loop)
         bearer = _with_estimate(messages[position], loop.unbilled)
-        return Estimated(self._with(append, position, bearer), None)
+        return Estimated(self._with(append, start + position, bearer), None)
 
     @property
     def is_takeover(self) -> bool:
@@ -94,7 +108,8 @@ class Estimates:
         dropped = [] if draft is None or is_kept else [draft]
         if self.ref.replica.level() < ACCOUNTS_LEVEL or (sent := self._sent(dropped)) is None:
             return append, self.change
-        loop = await self._counted(self._loop or OwnLoop(self._token), sent, dropped)
+        loop = self._loop or OwnLoop(self._token)
+        loop = await self._counted(loop, sent, self._caused(sent, dropped))
         if (usage := loop.unbilled) is None:
             return append, self.change
         usage = replace(usage, model=usage.model or UNKNOWN_MODEL)
@@ -118,6 +133,32 @@ class Estimates:
             return None
         return loop if self.change.replaces_seq in (0, old.draft_seq, old.last_seq) else None
 
+    @property
+    def _earlier(self) -> EarlierCalls | None:
+        """What the replaced message had when this entry's writer got its window."""
+        handed, own = self.live.handed, (self._token, self.change.replaces_seq)
+        return handed.earlier if handed and (handed.token, handed.draft_seq) == own else None
+
+    @property
+    def _was_running(self) -> bool:
+        return self.change.old is not None and self.change.old.state == "running"
+
+    def _is_finished(self, message: NewMessage) -> bool:
+        """Whether its call is over. A UI message stays open during a pause, which may never end."""
+        is_pause = self._was_running and self.change.new.state == "paused"
+        is_ended = Marks.of(message.metadata).ending is not None
+        return is_pause or is_ended or not message.open or message.role != "assistant"
+
+    def _bearer(self, messages: Sequence[NewMessage]) -> int | None:
+        """Return the position of the model's last finished message, preferably one with content."""
+        positions = [
+            position
+            for position, message in enumerate(messages)
+            if message.role == "assistant" and self._is_finished(message)
+        ]
+        spoken = [position for position in positions if has_content(messages[position].parts)]
+        return max(spoken or positions, default=None)
+
     def _sent(self, finished: Sequence[NewMessage]) -> Sent | None:
         """Return the request that has caused these messages, or None if no model has got one."""
         ref, seq = self.ref, self.change.replaces_seq
@@ -132,11 +173,29 @@ class Estimates:
             return requests.before_draft(ref, seq)
         return None
 
+    def _caused(self, sent: Sent, messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
+        """Leave out the first message if the window had it, because it is an earlier step then."""
+        seq = self.change.replaces_seq
+        return messages[1:] if seq and seq not in sent.without else messages
+
+    async def _continued(self, message: NewMessage, earlier: EarlierCalls) -> NewMessage:
+        """Return the next form of a message in which a model goes on. Its usage is a sum, which
+        stays an estimate if a part of it is one."""
+        opened, handed = self.ref.meta.open_message(self.change.replaces_seq), self.live.handed
+        assert opened is not None and handed is not None
+        usage = message.usage or opened.usage or earlier.usage
+        if usage == earlier.usage and self._is_finished(message):
+            parts = content_parts(message.parts)[earlier.part_count :]
+            if parts or (self._was_thinking(message) and not earlier.has_open_calls):
+                sent = handed.sent
+                output = await self._tokens(_written(replace(message, parts=parts)), sent)
+                added = TokenUsage(usage.model, sent.used_tokens, output)
+                return _with_estimate(message, _sum(usage, added))
+        return _with_estimate(message, usage) if ESTIMATED in self._replaced.metadata else message
+
     async def _counted(self, loop: OwnLoop, sent: Sent, messages: Sequence[NewMessage]) -> OwnLoop:
         """Add the calls that have written these messages to a loop."""
-        seq, window_tokens = self.change.replaces_seq, sent.used_tokens
-        if seq and seq not in sent.without:  # The window had this step, so it is an earlier one.
-            messages = messages[1:]
+        window_tokens = sent.used_tokens
         for message in messages:
             tokens = await self._tokens(message, sent)
             if message.role != "assistant":
@@ -201,25 +260,9 @@ def _with_estimate(message: NewMessage, usage: TokenUsage) -> NewMessage:
     return replace(marks.with_fields(message, {ESTIMATED: True}), usage=usage, billed_tokens=0)
 
 
-def _is_finished(message: NewMessage) -> bool:
-    is_ended = Marks.of(message.metadata).ending is not None
-    return is_ended or not message.open or message.role != "assistant"
-
-
 def _may_go_on(message: NewMessage) -> bool:
     """Whether the next message may be of the same response, as an item of OpenAI's Responses is."""
     return message.role == "assistant" and not any(tool_parts.among(message.parts))
-
-
-def _bearer(messages: Sequence[NewMessage]) -> int | None:
-    """Return the position of the model's last finished message, preferably one with content."""
-    positions = [
-        position
-        for position, message in enumerate(messages)
-        if message.role == "assistant" and _is_finished(message)
-    ]
-    spoken = [position for position in positions if has_content(messages[position].parts)]
-    return max(spoken or positions, default=None)
 
 
 def _written(message: NewMessage) -> NewMessage:

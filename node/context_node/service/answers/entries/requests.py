@@ -6,8 +6,10 @@ few numbers to the write that fills the draft. A new prompt goes with the next w
 
 from msgspec.structs import replace
 
+from context_node.service.answers.content.messages import content_parts
+from context_node.service.answers.content.tool_parts import waiting_ids
 from context_node.service.answers.shared.context_ref import ContextRef
-from context_node.service.answers.shared.live_answers import Handed
+from context_node.service.answers.shared.live_answers import EarlierCalls, Handed
 from context_node.service.windows.kept_prompts import keeping, kept_version
 from context_node.state.api.requests import ReadWindow
 from context_node.state.api.sent import Sent, decode_sent, encode_sent
@@ -42,6 +44,15 @@ def handed(ref: ContextRef, read: ReadWindow, version: int) -> Handed:
         has_shared=bool(meta.sharing.received_seq and shared_blocks(ref.context.window_extents())),
     )
     return Handed(turn.token, turn.draft_seq, sent, _in_force(ref), meta.window.preamble.digest)
+
+
+def earlier_calls(ref: ContextRef) -> EarlierCalls | None:
+    """Describe the newest turn's draft, if calls of its model are booked for it already."""
+    opened = ref.meta.open_message(ref.turn.draft_seq)
+    if opened is None or opened.usage is None or (draft := ref.open_message(opened.seq)) is None:
+        return None
+    parts = content_parts(draft.parts)
+    return EarlierCalls(opened.usage, len(parts), bool(waiting_ids(parts)))
 
 
 def sent_for(ref: ContextRef, last: Handed | None, seq: int) -> Sent | None:

@@ -59,6 +59,16 @@ class Offer:
     """When its worker was last known to be alive, in Unix milliseconds."""
 
 
+class EarlierCalls(msgspec.Struct, frozen=True):
+    """What a draft had when its model was to go on in it, as a UI message does after a pause."""
+
+    usage: TokenUsage
+    part_count: int
+    """The number of its parts with content."""
+    has_open_calls: bool
+    """Whether tools were to run before the model."""
+
+
 class Handed(msgspec.Struct, frozen=True):
     """The last window that a turn's writer has got. The draft's next save stores this."""
 
@@ -68,6 +78,7 @@ class Handed(msgspec.Struct, frozen=True):
     preamble: Preamble
     digest: bytes
     payer: Payer | None = None
+    earlier: EarlierCalls | None = None
 
 
 class OwnLoop(msgspec.Struct, frozen=True):

@@ -144,7 +144,8 @@ class Replies:
         if stepped.window is not None and ref.newest is not None:
             handed = requests.handed(ref, read, stepped.window.version)
             live = self.log.answers.of(ref.replica, ref.id)
-            live.handed = replace(handed, payer=envelope.append.payer)
+            earlier = requests.earlier_calls(ref)
+            live.handed = replace(handed, payer=envelope.append.payer, earlier=earlier)
             live.rejecting_token = None
         return stepped
 
