@@ -267,9 +267,18 @@ ITEMS = [
 RESPONSES = {
     "openai": {"choices": [{"message": ANSWER}], "usage": {"prompt_tokens": 9}},
     "openai-responses": {"object": "response", "output": ITEMS},
-    "anthropic": {**ANSWER, "id": "msg_1", "type": "message", "content": SAID, "stop_reason": "x"},
+    "anthropic": {
+        **ANSWER,
+        "id": "msg_1",
+        "type": "message",
+        "content": SAID,
+        "stop_reason": "end_turn",
+    },
     "gemini": {"candidates": [{"content": {"role": "model", "parts": [{"text": "No."}]}}]},
-    "bedrock": {"output": {"message": {**ANSWER, "content": [{"text": "No."}]}}, "stopReason": "x"},
+    "bedrock": {
+        "output": {"message": {**ANSWER, "content": [{"text": "No."}]}},
+        "stopReason": "end_turn",
+    },
     "langchain": {"type": "ai", "data": {"content": "No."}},
 }
 

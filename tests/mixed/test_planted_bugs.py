@@ -61,7 +61,7 @@ BUGS = {
         "case _ if type(extent) is not Summary or not scope.reaches(extent):",
     ),
     "a past window keeps text that was made from an erased message": Bug(
-        "H8", 3, "if extents != old.extents:", "if False:"
+        "H8", 3, "if (extents := redacted_extents(old.extents, lost)) != old.extents:", "if False:"
     ),
     "a window does not grow back": Bug(
         "W12",

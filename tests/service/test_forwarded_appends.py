@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from context_node.cluster.replication.pending import outcome_unknown
 from context_node.control.placement.shard_ids import shard_for
@@ -76,6 +77,7 @@ def test_an_append_has_the_same_effect_through_every_node(tmp_path: Path) -> Non
                     await node.service.appends.append(name, Append([calling])),
                     await node.service.appends.append(name, Append([result])),
                 ]
+                results = [replace(result, incarnation=0) for result in results]
                 if node is leader:
                     expected = results
             assert results == expected

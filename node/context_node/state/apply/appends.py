@@ -786,7 +786,7 @@ def _record_message(
     seq, parent, is_prompt = _place_in_history(meta, message, former)
     fields = with_origin(meta, seq, message, revision_of_rules, is_new=former is None)
     if message.role == "user":
-        note_user_message(meta, seq, message, revision_of_rules, is_new=former is None)
+        note_user_message(meta, seq, message, is_new=former is None)
     if message.id is not None or message.window_version is not None or former is not None:
         fields += _window_version_fields(meta.version, message, former, sent)
     if parent != seq - 1:

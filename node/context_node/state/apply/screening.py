@@ -5,18 +5,17 @@ from msgspec.structs import replace
 from context_node.state.shard.context import ContextMeta
 from context_node.state.shard.screening import FLAGS
 from context_node.state.shard.turns import TurnChange
-from context_windows.compaction import previous_rules
 from context_windows.preparation.prepared_messages import PreparedMessage
 
 
 def note_user_message(
-    meta: ContextMeta, seq: int, message: PreparedMessage, revision: int, *, is_new: bool
+    meta: ContextMeta, seq: int, message: PreparedMessage, *, is_new: bool
 ) -> None:
     """Record the checks that a message with the role `user` needs, once it has its seq. A copy
     lacks what its origin lacks, and an open message that has changed needs its guard again."""
     screening, questions = meta.history.screening, meta.history.questions
     is_question = not is_new or (bool(questions) and questions[-1][0] == seq)
-    if not is_question or previous_rules.apply_to(revision, up_to=6):
+    if not is_question:
         return
     pending, origin = screening.pending, message.copy_of
     previous_seq = questions[-2][0] if is_new and len(questions) > 1 else 0
