@@ -17,6 +17,7 @@ from context_node.jobs.backup.offline.survivors import open_survivors
 from context_node.jobs.backup.pages import Origin
 from context_node.raft import ConfState
 from context_node.state.api.requests import Append, Fork, PatchMetadata, PutContext, PutPolicy
+from context_node.state.shard.accounts import Counts, UsageRow
 from context_node.state.shard.commands import (
     NEWEST_RULES,
     Archived,
@@ -155,6 +156,8 @@ async def test_the_repair_of_an_intact_state_keeps_all_that_a_backup_has(tmp_pat
     await attach(node, "chat", content(0.5))
     await node.service.writes.patch_message_metadata("chat", 1, PatchMetadata({"rating": "up"}))
     await node.service.forks.fork_context("chat", Fork(), "fork")
+    used = UsageRow(1, 1, "", "", "acme", 7, "model", Counts(answers=1))
+    await node.service.account_sums.restore_usage(0, [used], clears=False)
     path = node.engine.replicas[0].store.path
     await node.stop()
 

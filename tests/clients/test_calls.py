@@ -191,7 +191,7 @@ def test_a_context_that_is_created_again_gets_its_settings_again(store: Store, w
 
     source.fork(0, id=id) if way == "fork" else store.context(id).update()
     store.context(id).append(QUESTION)  # Another thread gets the first seq.
-    chat.append(ANSWER)
+    chat.append({"role": "user", "content": "And now?"})
 
     assert store.context(id).info().token_budget == 3_000
 
