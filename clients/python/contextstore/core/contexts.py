@@ -343,9 +343,9 @@ class ContextCalls:
         send = partial(self.send, "POST", path, query=query, key=key, timeout_s=timeout_s)
         response = yield from self._with_settings(send, _given(body), is_needed=bool(read))
         result = response.json()
-        self.incarnation = (
-            self.incarnation or result.get("incarnation") or response.headers.get(INCARNATION)
-        )
+        # During an upgrade there is no header, and some nodes take this only with a user.
+        of_user = result.get("incarnation") if self.checked else None
+        self.incarnation = self.incarnation or of_user or response.headers.get(INCARNATION)
         self._note_incarnation(response)
         self._handle.awaits_answer = False  # The turn is bound by itself.
         if read is None or "token" not in result:

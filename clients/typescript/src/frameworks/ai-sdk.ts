@@ -308,7 +308,8 @@ async function start<TOOLS extends ToolSet>(
   const sent = posted.message ?? posted.messages?.at(-1);
   const first = await begin();
   // After a purge, another user may take the id. The page must not get that user's answer.
-  context.incarnation ??= first.incarnation;
+  // During an upgrade there is no header, and some nodes take this only with a user.
+  if (context.checked) context.incarnation ??= first.incarnation;
   chat.seen.askedIn = context.incarnation ?? chat.seen.askedIn;
   chat.seen.hasExisted = true;
 
