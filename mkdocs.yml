@@ -77,6 +77,7 @@ nav:
       - Python client: reference/python.md
       - Python adapters: reference/python-frameworks.md
       - TypeScript client: reference/typescript.md
+      - HTTP API: reference/http.md
       - Resources: reference/resources.md
       - Settings: reference/settings.md
       - Command line: reference/cli.md

@@ -92,7 +92,7 @@ def test_another_models_reasoning_has_one_code_in_all_formats(format: str) -> No
 
 
 def test_the_documentation_defines_each_code_once() -> None:
-    page = (Path(__file__).parents[2] / "docs/using/formats.md").read_text(encoding="utf-8")
-    section = page.partition("### What was changed")[2].partition("\n#")[0]
+    page = (Path(__file__).parents[2] / "docs/reference/http.md").read_text(encoding="utf-8")
+    section = page.partition("## Codes of omissions")[2].partition("\n#")[0]
 
-    assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == ["code", *get_args(OmissionCode)]
+    assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == list(get_args(OmissionCode))

@@ -15,7 +15,7 @@ from context_node.jobs.summaries.replacements import read_replacement
 from support.api.cluster_calls import download, send
 from support.machine.missing import skip_outside_ci
 from support.machine.ports import free_port
-from support.machine.project_tools import tool
+from support.machine.project_tools import TOOLS, tool
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode, clean_environment, running_node
 
@@ -150,7 +150,7 @@ def test_the_webhook_in_typescript_works() -> None:
 
 
 def test_the_errors_table_has_every_code_with_its_status() -> None:
-    table = page("api/index.md").split("## Errors")[1].split("## ")[0]
+    table = page("reference/http.md").split("## Errors")[1].split("## ")[0]
     documented = {
         code: int(row[0])
         for row in re.findall(r"^\| (\d{3}) \| ([^|]*) \|", table, re.MULTILINE)
@@ -185,3 +185,20 @@ def test_the_install_page_shows_the_manifest_for_production() -> None:
 
 def test_the_reference_has_the_help_of_each_command() -> None:
     assert page("reference/cli.md") == tool("cli_docs").documentation(), "run `make generate`"
+
+
+def test_the_reference_of_the_http_api_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOOLS)
+    assert page("reference/http.md") == tool("http_docs").documentation(), "run `make generate`"
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        "| `read_seq` | integer, at least 0; default `0` | The `news_seq` that the user has seen.",
+        "| `pinned` | boolean or null | Whether the message always stays in the window.",
+    ],
+    ids=["of the node", "of the library"],
+)
+def test_the_reference_has_a_fields_docstring_from_any_module(row: str) -> None:
+    assert row in page("reference/http.md")

@@ -10,7 +10,9 @@ export interface components {
          */
         AccountUsageResponse: {
             total: components["schemas"]["AccountRow"];
+            /** @description The heaviest first: by cost, then by tokens, then by answers. */
             rows: components["schemas"]["AccountRow"][];
+            /** @description Whether `limit` has cut the rows. */
             has_more: boolean;
             limits: components["schemas"]["LimitStatus"][];
         };
@@ -19,17 +21,29 @@ export interface components {
          * @description What an account, a user, a model or a day has used.
          */
         AccountRow: {
+            /** @description Empty for the unnamed account, and for senders whom the app has not named. */
             name: string;
+            /** @description The answers that have counted. An answer whose model has reported nothing yet is listed under the chat's model. */
             answers: number;
+            /** @description The input that providers have reported, including cached tokens. */
             input_tokens: number;
+            /** @description The output that providers have reported, including reasoning. */
             output_tokens: number;
+            /** @description The part of `input_tokens` that was read from a prompt cache. */
             cache_read_tokens: number;
+            /** @description The part of `input_tokens` that was written to a prompt cache. */
             cache_write_tokens: number;
+            /** @description The part of `output_tokens` that was reasoning. */
             reasoning_tokens: number;
+            /** @description The node's own count of the input, from messages with `usage_estimated`. It is not part of `input_tokens`, and a later report replaces it. */
             estimated_input_tokens: number;
+            /** @description The node's own count of the output of those messages. */
             estimated_output_tokens: number;
+            /** @description All input and output, with the estimates. A limit on tokens counts these. */
             tokens: number;
+            /** @description With `prices`: the cost of the reported and the estimated tokens. A limit on cost counts this. */
             cost?: number;
+            /** @description The tenant of an account or a user, if it is not the one that was asked for. */
             prefix?: string;
         };
         /**
@@ -38,44 +52,50 @@ export interface components {
          */
         LimitStatus: {
             answers?: number;
+            /** @description Input and output tokens together. */
             tokens?: number;
+            /** @description In the currency of `prices`. */
             cost?: number;
-            /** Format: date-time */
+            /**
+             * Format: date-time
+             * @description The start of the period. It is rounded down to a quarter of an hour.
+             */
             since: string;
-            /** @default false */
+            /**
+             * @description Whether the limit is for the whole account. By default it is for each sender.
+             * @default false
+             */
             shared: boolean;
             used: number;
+            /** @description How much remains. It is never negative. */
             left: number;
         };
         /**
          * AppendResponse
-         * @description The result of an append. `seq` is the seq of the last appended message. Some fields appear
-         *     only in certain cases:
-         *
-         *     - `first_seq` and `last_seq`: a batch was appended.
-         *     - `token_budget` and `tokenizer`: the request had `create=true`.
-         *     - `window`: the request asked for the window.
-         *     - `window_error`: the append succeeded, but the requested window could not be read.
-         *     - `forced`: the window overflowed while waiting for a summary, so messages were dropped from it.
-         *     - `repaired`: invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD.
+         * @description The result of an append.
          */
         AppendResponse: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description The seq of the last appended message. */
             seq: number;
             /** @description Version of the window. */
             version: number;
             token_estimate: number;
-            /** @description Maximum size of the window in tokens. */
+            /** @description Present if the request had `create=true`. */
             token_budget?: number;
+            /** @description Present if the request had `create=true`. */
             tokenizer?: string;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description After a batch: the seq of its first message. */
             first_seq?: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description After a batch: the seq of its last message. */
             last_seq?: number;
+            /** @description Present if the window overflowed while waiting for a summary, so that messages were evicted. */
             forced?: boolean;
+            /** @description Present if invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD. */
             repaired?: boolean;
             recall?: components["schemas"]["RecallResponse"];
+            /** @description Present if the request asked for the window. */
             window?: components["schemas"]["FormattedWindow"] | components["schemas"]["WindowResponse"];
+            /** @description Present if the append succeeded, but the requested window could not be read. */
             window_error?: components["schemas"]["Problem"];
         };
         /**
@@ -122,28 +142,42 @@ export interface components {
         FormattedWindow: {
             /** @description Version of the window. */
             version: number;
+            /** @description The seq of the newest message, on any branch. */
             last_seq: number;
+            /** @description The seq of the last message of the active branch. */
             head_seq: number;
             /** @description Maximum size of the window in tokens. */
             token_budget: number;
+            /** @description The size of the window in tokens, including its instructions and tools. */
             used_tokens: number;
+            /** @description The tokenizer that has counted the tokens. */
             tokenizer: string;
+            /** @description The same as `used_tokens`. */
             token_count: number;
+            /** @description Whether the window is above its trigger and can still shrink. */
             needs_compaction: boolean;
+            /** @description Whether even the messages that must stay exceed the token budget. */
             over_budget: boolean;
+            /** @description How the window represents each range of messages. Messages of other branches are in a `gap`. */
             segments: components["schemas"]["Segment"][];
+            /** @description The SHA-256 of the window up to `stable_through_seq`. */
             prefix_hash: string;
+            /** @description The seq that was newest when the window last changed other than at its end. */
             stable_through_seq: number;
             /** @description The context's version number when content already in the window last changed, for example because old messages were dropped. It is 0 if messages have only ever been appended. */
             rewritten_version: number;
             /** @description Where the window has changed other than by appends, for example because a summary replaced old messages. Each entry is `[first seq, last seq, version]`. It means that the text preceding those messages may have changed in that version of the window. Some providers reject the model's reasoning blocks in such messages. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
+            /** @description Whether the node had to evict messages to keep the budget, while the window was waiting for a summary. */
             forced?: boolean;
             model?: string;
             model_family?: string;
+            /** @description Whether the node knows the name of the model that gets the window. */
             model_known?: boolean;
+            /** @description What you should check, such as summaries that fail. */
             warnings?: string[];
+            /** @description Why each range of messages is in the window or not. Present only if you read with `explain`. */
             explanation?: components["schemas"]["Explained"][];
             /** @description The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the window with `explain`. The model would reject these blocks, because the messages before them have changed. Only Context Store's own format (`format=parts`) still includes them. */
             stale_thinking?: number[];
@@ -244,11 +278,16 @@ export interface components {
          * @description Describes the step of an answer whose request a window is.
          */
         SentView: {
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description The message for which the node has made this request. */
             seq: number;
+            /** @description Whether this is all that the node gave your app for the step that you have named. If not, `warnings` has the reason. */
             exact: boolean;
+            /** @description The format in which your app has read it. */
             format?: string | null;
-            /** @default [] */
+            /**
+             * @description The messages that were erased or have got other content since.
+             * @default []
+             */
             changed: number[];
         };
         /**
@@ -295,28 +334,42 @@ export interface components {
         WindowResponse: {
             /** @description Version of the window. */
             version: number;
+            /** @description The seq of the newest message, on any branch. */
             last_seq: number;
+            /** @description The seq of the last message of the active branch. */
             head_seq: number;
             /** @description Maximum size of the window in tokens. */
             token_budget: number;
+            /** @description The size of the window in tokens, including its instructions and tools. */
             used_tokens: number;
+            /** @description The tokenizer that has counted the tokens. */
             tokenizer: string;
+            /** @description The same as `used_tokens`. */
             token_count: number;
+            /** @description Whether the window is above its trigger and can still shrink. */
             needs_compaction: boolean;
+            /** @description Whether even the messages that must stay exceed the token budget. */
             over_budget: boolean;
+            /** @description How the window represents each range of messages. Messages of other branches are in a `gap`. */
             segments: components["schemas"]["Segment"][];
+            /** @description The SHA-256 of the window up to `stable_through_seq`. */
             prefix_hash: string;
+            /** @description The seq that was newest when the window last changed other than at its end. */
             stable_through_seq: number;
             /** @description The context's version number when content already in the window last changed, for example because old messages were dropped. It is 0 if messages have only ever been appended. */
             rewritten_version: number;
             /** @description Where the window has changed other than by appends, for example because a summary replaced old messages. Each entry is `[first seq, last seq, version]`. It means that the text preceding those messages may have changed in that version of the window. Some providers reject the model's reasoning blocks in such messages. */
             rewrites?: components["schemas"]["Rewrite"][];
             over_budget_reason?: string | null;
+            /** @description Whether the node had to evict messages to keep the budget, while the window was waiting for a summary. */
             forced?: boolean;
             model?: string;
             model_family?: string;
+            /** @description Whether the node knows the name of the model that gets the window. */
             model_known?: boolean;
+            /** @description What you should check, such as summaries that fail. */
             warnings?: string[];
+            /** @description Why each range of messages is in the window or not. Present only if you read with `explain`. */
             explanation?: components["schemas"]["Explained"][];
             /** @description The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the window with `explain`. The model would reject these blocks, because the messages before them have changed. Only Context Store's own format (`format=parts`) still includes them. */
             stale_thinking?: number[];
@@ -415,22 +468,30 @@ export interface components {
          *     and no change of the metadata reaches it.
          */
         StepOf: {
+            /** @description The id of the first user message that the answer replies to. */
             turn: string;
+            /** @description The id of the last user message that it replies to, if there are several. */
             joined?: string | null;
+            /** @description The caller's name for a regenerated answer. */
             regenerate?: string | null;
+            /** @description In a chat with members: who has asked. An erased message does not keep this field. */
             user?: string | null;
-            /** @default false */
+            /**
+             * @description Whether the message only repeats the calls of that answer, which was withdrawn.
+             * @default false
+             */
             kept: boolean;
         };
         /**
          * Problem
-         * @description The body of every error response. `error` is a stable, machine-readable code. `message` tells
-         *     a person what went wrong and how to fix it. `details` has further data, such as the name of an
-         *     invalid field.
+         * @description The body of every error response.
          */
         Problem: {
+            /** @description A stable code for your program. */
             error: string;
+            /** @description Tells a person what went wrong, and how to fix it. */
             message: string;
+            /** @description Further data, such as the name of an invalid field. */
             details: Record<string, unknown>;
         };
         /**
@@ -475,8 +536,11 @@ export interface components {
          */
         ChatChangesResponse: {
             user: string;
+            /** @description Whether the changes are unknown. Load the list again then. */
             reset: boolean;
+            /** @description The rows that are new or may have changed, whatever their own fields are. */
             chats: components["schemas"]["ChatRow"][];
+            /** @description The ids of the chats that have left the list. */
             gone: string[];
             since: string;
         };
@@ -486,21 +550,32 @@ export interface components {
          */
         ChatRow: {
             id: string;
+            /** @description Tells the chat from others that have had its id. */
             incarnation: string;
+            /** @description The chat's name, as in `GET /v1/contexts/{id}`. */
             title: string | null;
             /**
              * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
+             * @description When its last message was written, or else when it was created. A list has the newest first, and equal times in the order of the ids.
              */
             time: string;
-            /** @enum {string} */
+            /**
+             * @description What this user is to the chat.
+             * @enum {string}
+             */
             role: "member" | "owner";
             /** @enum {string} */
             visibility: "private" | "public";
-            /** @enum {string} */
+            /**
+             * @description `running` while an answer is being written or a user message waits for one, `waiting` while a paused answer waits for a decision of this user, and otherwise `idle`.
+             * @enum {string}
+             */
             state: "idle" | "running" | "waiting";
+            /** @description Whether the chat has news that this user has not marked as read. */
             unread: boolean;
+            /** @description It grows when an answer ends or a person writes in a shared chat. Send it as `read_seq` to mark the chat as read. */
             news_seq: number;
+            /** @description This user's own fields. */
             own: {
                 [key: string]: string | boolean | number | (string | boolean | number)[];
             };
@@ -513,6 +588,7 @@ export interface components {
             user: string;
             chats: components["schemas"]["ChatRow"][];
             next_cursor: string | null;
+            /** @description Pass it to `POST /v1/chat-lists/changes` for every change that the page may lack. */
             since: string;
         };
         /**
@@ -520,26 +596,28 @@ export interface components {
          * @description What one request has moved.
          */
         UserMergeResponse: {
+            /** @description The chats that the user has owned or joined. */
             ids: string[];
+            /** @description If false, send the request again. */
             complete: boolean;
+            /** @description How many facts stay with `user`, because the other profile is full. */
             kept_facts: number;
         };
         /**
          * ContextResponse
          * @description A context's current settings, counters and timestamps. The settings include any overrides
-         *     that were sent with an append or a read.
-         *
-         *     `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
-         *     `preview` is the start of the first user message with text. `last_message_at` is null if there
-         *     are no messages. `instructions` and `tools` are returned only when you get, put or create a
-         *     single context.
+         *     that were sent with an append or a read. `instructions` and `tools` are returned only when you
+         *     get, put or create a single context.
          *
          *     An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
          *     are absent, `metadata` is empty, and `preview` and `title` are null.
          */
         ContextResponse: {
             id: string;
-            /** @enum {string} */
+            /**
+             * @description `tombstoned` means that the context is deleted, and can still be restored.
+             * @enum {string}
+             */
             status: "active" | "tombstoned";
             token_budget: number;
             trigger_ratio: number;
@@ -547,13 +625,19 @@ export interface components {
             policy: components["schemas"]["PolicyResponse"];
             tokenizer: string;
             metadata: Record<string, unknown>;
+            /** @description The version of the window. */
             version: number;
+            /** @description Grows whenever the context changes. Pass it to a `PUT` as `if_revision`. */
             revision: number;
+            /** @description Tells the context from others that have had its id. */
             incarnation: string;
+            /** @description The seq of the newest message, on any branch. */
             last_seq: number;
             /** @description The seq of the last message on the chat's current branch. A chat has several branches if messages were edited or regenerated. */
             head_seq: number;
+            /** @description The seq of the newest message that has been copied to the archive. */
             archived_seq: number;
+            /** @description The size of the window, including `instructions_tokens` and `tools_tokens`. */
             used_tokens: number;
             /**
              * Format: date-time
@@ -576,9 +660,10 @@ export interface components {
             };
             /**
              * Format: date-time
-             * @description RFC 3339, UTC, with milliseconds.
+             * @description When the newest message was written, or null if there is none. Only new messages change it.
              */
             last_message_at: string | null;
+            /** @description The first 100 characters of the first user message that has text, and is for both the model and the page. */
             preview: string | null;
             /** @description The settings saved on the context itself, without the overrides that individual requests can send. The token budget and tokenizer are omitted if they are just the model's defaults. */
             own_settings: Record<string, unknown>;
@@ -624,6 +709,7 @@ export interface components {
             may_need_approval?: string[];
             /** @description Messages up to this seq are never recalled in the user's other chats. This is set when a remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact back. */
             withheld_seq?: number;
+            /** @description The newest turn. */
             turn?: components["schemas"]["TurnView"];
             /** @description The users besides its owner who may read and ask. */
             members?: string[];
@@ -633,7 +719,7 @@ export interface components {
              */
             role?: "member" | "owner" | "visitor";
             ancestry?: components["schemas"]["Ancestry"];
-            /** @description Only in a list with `attention=failed_answer` or `rated_down`: the context's answers with that problem, the newest first. */
+            /** @description Only in a list with `attention=failed_answer` or `rated_down`: the context's 50 newest answers with that problem, the newest first. */
             marked_answers?: components["schemas"]["MarkedAnswerView"][];
         };
         /**
@@ -734,23 +820,28 @@ export interface components {
         };
         /**
          * Ancestry
-         * @description A context's place in its family of forks.
-         *
-         *     - `uid` tells the context from others that have had its id. Unlike `incarnation`, it survives a
-         *       restore.
-         *     - `ancestors` has the contexts that it was forked from, the root first and its source last.
-         *     - `closed_by` has the deleted ancestors that have made this public fork private. It becomes
-         *       public again when all of them are restored, unless somebody has set its visibility.
-         *     - `closed_forks` is true for a deleted context whose deletion has closed its public forks.
+         * @description A context's place in its family of forks. Only the node writes it.
          */
         Ancestry: {
-            /** @default  */
+            /**
+             * @description Tells the context from others that have had its id. Unlike `incarnation`, it survives a restore.
+             * @default
+             */
             uid: string;
-            /** @default [] */
+            /**
+             * @description For a fork, the contexts that it has messages from, with the root first and its source last. If there are more than 64, the root and the nearest ones are listed.
+             * @default []
+             */
             ancestors: components["schemas"]["Ancestor"][];
-            /** @default [] */
+            /**
+             * @description The deleted ancestors that have made this public fork private. It becomes public again when all of them are restored, unless somebody has set its visibility.
+             * @default []
+             */
             closed_by: components["schemas"]["Closure"][];
-            /** @default false */
+            /**
+             * @description True for a deleted context whose deletion has made its public forks private.
+             * @default false
+             */
             closed_forks: boolean;
         };
         /**
@@ -802,24 +893,21 @@ export interface components {
         /**
          * ErasedResponse
          * @description The result of erasing a message.
-         *
-         *     - `forks`: the ids of contexts that were copied from this one or from its owner's forks, and may
-         *       still have the message.
-         *     - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many,
-         *       or if the API key lacks the scope `read`.
-         *     - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
-         *     - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
-         *     - `threads`: the ids of the chats whose LangGraph checkpoints may still have some of the text.
          */
         ErasedResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
             seq: number;
             /** @description Version of the window. */
             version: number;
+            /** @description The ids of the contexts that were forked from this one or from its owner's forks, and may still have the message. */
             forks: string[];
+            /** @description False if `forks` may be incomplete. That happens if there are too many, or if the API key lacks the scope `read`. */
             forks_complete: boolean;
+            /** @description The other steps of an answer, and the tool results that quoted the message. */
             also_erased?: number[];
+            /** @description Present if the bucket of files may keep erased files, as it does with versioning. */
             advice?: string;
+            /** @description The ids of the chats whose LangGraph checkpoints may still have some of the text. */
             threads?: string[];
         };
         /**
@@ -861,6 +949,7 @@ export interface components {
             /** @description Objects with a string `type`, stored unchanged. */
             parts: components["schemas"]["Part"][];
             metadata: Record<string, unknown>;
+            /** @description The size of the message in a window. */
             token_count: number;
             /**
              * Format: date-time
@@ -877,7 +966,9 @@ export interface components {
             source?: Record<string, unknown>;
             /** @description How often an append replaced the message, if it did. */
             revision?: number;
+            /** @description The id that you gave the message. */
             id?: string;
+            /** @description Whether the message always stays in the window. */
             pinned?: boolean;
             usage?: components["schemas"]["MessageUsage"];
             /** @description The message was erased, and has no content. */
@@ -903,20 +994,16 @@ export interface components {
         /**
          * MessagesResponse
          * @description A page of messages.
-         *
-         *     - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
-         *     - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
-         *     - `last_seq`: the seq of the context's newest message.
-         *     - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
-         *       has switched back to an earlier version of an edited chat.
          */
         MessagesResponse: {
             messages: components["schemas"]["Message"][];
+            /** @description The seq of the context's newest message. */
             last_seq: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description Pass it as `before_seq` to get older messages. Null if there are none. */
             previous: number | null;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description Pass it as `after_seq` to get newer messages. Null if there are none. */
             next: number | null;
+            /** @description The seq at which the chat currently ends. It differs from `last_seq` if the user has switched back to an earlier branch. */
             head_seq: number;
             /** @description By seq, for the messages of the page that have alternatives: the seqs of all messages with the same parent, oldest first. */
             siblings: {
@@ -930,9 +1017,13 @@ export interface components {
          */
         Passage: {
             text: string;
+            /** @description The name by which the model can cite it, cut at 200 characters. By default its number, from 1. */
             id?: string | null;
+            /** @description The name of its source. It is cut at 1,000 characters. */
             title?: string | null;
+            /** @description Pages get it as a link only if it is relative, `http` or `https`, and has at most 4,000 characters. */
             url?: string | null;
+            /** @description More for pages, which get it as `providerMetadata.app`. The model does not read it. */
             metadata?: Record<string, unknown> | null;
         };
         /**
@@ -980,8 +1071,12 @@ export interface components {
          * @description The error with which a provider has refused a request. It is neither stored nor logged.
          */
         Refusal: {
+            /** @description 200 if the error was an event of the stream. */
             status: number;
-            /** @default  */
+            /**
+             * @description The beginning of the response's text.
+             * @default
+             */
             body: string;
         };
         /**
@@ -1133,7 +1228,9 @@ export interface components {
          *     node. It reflects what one node knows, and may be out of date.
          */
         ShardMap: {
+            /** @description Number of shards. */
             shards: number;
+            /** @description The node that produced this map, and every node that it is connected to. Empty if it does not run in a cluster. */
             nodes: components["schemas"]["MappedNode"][];
         };
         /**
@@ -1143,8 +1240,11 @@ export interface components {
          */
         MappedNode: {
             name: string;
+            /** @description A globally unique id of the node. The node also sends it in its `X-Context-Node-Id` response header. */
             id: string;
+            /** @description The URL of the node's HTTP API, from its setting `client_url`. */
             url: string;
+            /** @description The shards that the node leads. */
             shards: number[];
         };
         /**
@@ -1173,6 +1273,7 @@ export interface components {
             user: unknown;
             data: unknown;
             settings: Record<string, unknown>;
+            /** @description Pass it with each request for this turn, because the context's id may be reused. */
             incarnation?: string;
         };
         /**
@@ -1290,8 +1391,12 @@ export interface components {
             id: string;
             name: string;
             arguments: unknown;
-            /** @default false */
+            /**
+             * @description Whether a person has approved it.
+             * @default false
+             */
             approved: boolean;
+            /** @description Its tool only reads, so it may run together with others that do. */
             read_only?: boolean;
         };
         /**
@@ -1345,10 +1450,14 @@ export interface components {
             token: string;
             /** @default  */
             text: string;
+            /** @description How many Unicode code points of the part come before `text`. With it, a repeated request adds nothing twice. Without it, `text` is added at the end. */
             offset?: number | null;
-            /** @default 0 */
+            /**
+             * @description The index of the text in the draft's `parts`.
+             * @default 0
+             */
             part: number;
-            /** @description Position in the history: 1, 2, 3, … without gaps. */
+            /** @description The draft that `text` belongs to. With it, a delayed request cannot reach a later draft. */
             seq?: number | null;
         };
         /**

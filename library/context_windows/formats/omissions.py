@@ -41,8 +41,8 @@ OmissionCode = Literal[
     "result_missing",
     "placeholder_added",
 ]
-"""The machine-readable kind of an entry in `omitted`. The section "What was changed" of
-docs/using/formats.md defines each code."""
+"""The machine-readable kind of an entry in `omitted`. The section "Codes of omissions" of
+docs/reference/http.md defines each code."""
 
 
 class Reason(NamedTuple):

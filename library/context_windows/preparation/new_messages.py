@@ -55,13 +55,13 @@ class StepOf(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     and no change of the metadata reaches it."""
 
     turn: _Name
-    """The id of the first question that the message answers."""
+    """The id of the first user message that the answer replies to."""
     joined: _Name | None = None
-    """The id of the last question that it answers, if there are several."""
+    """The id of the last user message that it replies to, if there are several."""
     regenerate: _Name | None = None
     """The caller's name for a regenerated answer."""
     user: _Name | None = None
-    """In a chat with members: who has asked. A tombstone does not keep it."""
+    """In a chat with members: who has asked. An erased message does not keep this field."""
     kept: bool = False
     """Whether the message only repeats the calls of that answer, which was withdrawn."""
 
@@ -126,12 +126,16 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     `covers`) are ignored, so messages of a window can be sent back unchanged."""
 
     role: Role
+    """`user`, `assistant`, `system`, `developer` or `tool`. A hidden message may have any role."""
     parts: Parts
     metadata: MetadataObject | None = None
     token_count: Tokens | None = None
     """The size of the message in tokens. It overrides the server's count."""
     id: MessageId | None = None
+    """Your own id for the message. It makes retries safe, because the same id is never appended
+    twice."""
     pinned: bool | None = None
+    """Whether the message always stays in the window."""
     source: JsonObject | None = None
     """How an SDK originally wrote the message. Pass it back as a read returned it."""
     window_version: int | None = None
@@ -147,8 +151,8 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Whether this is a tombstone, the empty record that an export has in place of an erased
     message."""
     open: bool | None = None
-    """Whether the message is unfinished. Until the next message is appended, an append with the
-    same `id` replaces it."""
+    """Whether the message is unfinished. While it is open, an append with the same `id` replaces
+    it."""
     usage: JsonObject | None = None
     """The token usage that the provider reported, in the format of any SDK, with the `model` and
     any `system_fingerprint`."""
@@ -158,8 +162,8 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     revision: int | None = None
     """Ignored in an append. The server counts a message's revisions itself."""
     inserted_at: datetime | None = None
-    """The time at which the message was written. The time of the append is both the default and the
-    upper limit."""
+    """When the message was written, in RFC 3339. The default is now, and a later time counts as
+    now. In a streaming message, it holds until the next revision."""
     covers: list[int] | None = None
     """Ignored in a message; the `covers` of the request applies instead."""
     hidden: bool | None = None
@@ -171,10 +175,12 @@ class MessageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fa
     """Ignored in an append. An export sets this field on the messages that are `hidden` only
     because the context was cleared."""
     step_of: StepOf | None = None
-    """The answer that the message is a part of. Pass it back as a read returned it."""
+    """The answer that a turn has written the message for. Reads return this field. Send it back
+    only to copy a whole chat. It is ignored in a request with `user`."""
     copy_of: Annotated[int, Meta(ge=1, le=SEQ_MAX)] | None = None
-    """The seq of the message that it was copied from, and is erased with. Pass it back as a read
-    returned it. It is ignored if the message gets another `seq` than it had."""
+    """The seq of the message that it was copied from, and is erased with. Reads return this field.
+    Send it back only to copy a whole chat. It is ignored in a request with `user`, and if the
+    message gets another `seq` than it had."""
 
 
 ROLES = frozenset({"user", "assistant", "system", "developer", "tool"})

@@ -18,21 +18,23 @@ class AccountUsageBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Selects the usage to sum."""
 
     since: Time
-    """It is rounded down to a quarter of an hour."""
+    """The start of the period. It is rounded down to a quarter of an hour."""
     until: Time | None = None
-    """It is rounded down too, unless it is in the present quarter of an hour."""
+    """The end of the period. It is rounded down too, unless it is in the present quarter of an
+    hour."""
     account: AccountName | UnsetType = UNSET
-    """By default, all accounts of the tenant."""
+    """The account to report. By default, all accounts of the tenant are summed."""
     user: Name | UnsetType = UNSET
-    """By default, all senders."""
+    """The sender to report. By default, all senders are summed."""
     by: Grouping | None = None
-    """What the `rows` are. A day is one of UTC."""
+    """What each of the `rows` stands for. Days are in UTC."""
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 100
-    """The most rows."""
+    """Maximum number of rows."""
     prices: PricesBody = {}
-    """By the name of the model. With them, each row has its `cost`."""
+    """The prices by the name of the model. With them, each row has its `cost`."""
     limits: Limits = []
-    """The limits of which to say what is left, as a question of `user` in `account` would find."""
+    """Limits to report on. The response says how much of each a user message from `user` in
+    `account` would find used and left."""
     prefix: Prefix = ""
     """The tenant. By default it is that of the API key."""
     context_prefix: Prefix = ""
@@ -45,19 +47,28 @@ class AccountRow(msgspec.Struct, frozen=True):
     name: str
     """Empty for the unnamed account, and for senders whom the app has not named."""
     answers: int
+    """The answers that have counted. An answer whose model has reported nothing yet is listed under
+    the chat's model."""
     input_tokens: int
-    """This and the next four are what providers have reported."""
+    """The input that providers have reported, including cached tokens."""
     output_tokens: int
+    """The output that providers have reported, including reasoning."""
     cache_read_tokens: int
+    """The part of `input_tokens` that was read from a prompt cache."""
     cache_write_tokens: int
+    """The part of `input_tokens` that was written to a prompt cache."""
     reasoning_tokens: int
+    """The part of `output_tokens` that was reasoning."""
     estimated_input_tokens: int
-    """The node's own count for calls without a report. It is not part of `input_tokens`."""
+    """The node's own count of the input, from messages with `usage_estimated`. It is not part of
+    `input_tokens`, and a later report replaces it."""
     estimated_output_tokens: int
+    """The node's own count of the output of those messages."""
     tokens: int
     """All input and output, with the estimates. A limit on tokens counts these."""
     cost: float | UnsetType = UNSET
-    """With `prices`: the cost of all tokens."""
+    """With `prices`: the cost of the reported and the estimated tokens. A limit on cost counts
+    this."""
     prefix: str | UnsetType = UNSET
     """The tenant of an account or a user, if it is not the one that was asked for."""
 

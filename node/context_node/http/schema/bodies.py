@@ -163,6 +163,7 @@ class CallBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Settings, such as the model and token budget, to apply to the window for this request."""
 
     settings: SettingsBody | None = None
+    """The settings for this request."""
     settings_hash: SettingsHash | None = None
 
 
@@ -194,8 +195,11 @@ class AppendBody(CallBody, frozen=True):
     """
 
     message: Annotated[msgspec.Raw, Meta(extra_json_schema=MESSAGE)] | UnsetType = UNSET
+    """One message, in our format or in that of an SDK."""
     messages: Batch | None = None
+    """Several messages, which are stored all or not at all."""
     if_version: Version | None = None
+    """Append only if the window has this version."""
     if_seq: Count | None = None
     """Append only if the context's newest message, on any branch, has this seq (the context's
     `last_seq`). Use it to detect concurrent writes."""
@@ -203,8 +207,11 @@ class AppendBody(CallBody, frozen=True):
     """The `version` of the window that was sent to the model. It is stored with the appended
     assistant messages, so that you can later look up what the model saw."""
     window: WindowBody | None = None
+    """Asks for the updated window in the response."""
     parent: MessageName | None = None
+    """The seq or id of the message to continue from."""
     replaces: MessageName | None = None
+    """The seq or id of the message to edit or regenerate."""
 
 
 Reason = Annotated[str, Meta(max_length=100)]
@@ -665,6 +672,8 @@ class NodeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LearnerBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Names the node that gets the new replica, by its number."""
+
     node: NodeNumber
     epoch: Epoch = 0
 
@@ -687,5 +696,7 @@ class ClockBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LeaderBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Names the node that is to lead the shard, by its number."""
+
     node: NodeNumber
     epoch: Epoch = 0

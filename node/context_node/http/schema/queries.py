@@ -56,7 +56,7 @@ Notes = Annotated[
 Prefix = Annotated[str, Meta(max_length=256, description="Beginning of the id.")]
 Cursor = Annotated[str, Meta(max_length=4096, description="`next_cursor` of the last response.")]
 Name = Annotated[str, Meta(max_length=4096)]
-Text = Annotated[str, Meta(description="Any text. A message needs only one of its words.")]
+Text = Annotated[str, Meta(description="Required. A message needs only one of its words to match.")]
 ResultLimit = Annotated[int, Meta(ge=1, le=100, description="Maximum number of results.")]
 
 
@@ -77,6 +77,8 @@ class UserQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ReadQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     consistency: Literal["linearizable", "local"] = "linearizable"
+    """A `linearizable` read sees every acknowledged write. A `local` read uses this node's own
+    replica, which is cheaper but may be out of date."""
     min_version: Count | None = None
     """The oldest version of the context that you will accept. Use it with `consistency=local`,
     which reads from a replica that may be out of date. The node waits for its replica to reach this

@@ -53,29 +53,30 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class AppendResponse(msgspec.Struct, frozen=True):
-    """The result of an append. `seq` is the seq of the last appended message. Some fields appear
-    only in certain cases:
-
-    - `first_seq` and `last_seq`: a batch was appended.
-    - `token_budget` and `tokenizer`: the request had `create=true`.
-    - `window`: the request asked for the window.
-    - `window_error`: the append succeeded, but the requested window could not be read.
-    - `forced`: the window overflowed while waiting for a summary, so messages were dropped from it.
-    - `repaired`: invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD.
-    """
+    """The result of an append."""
 
     seq: Seq
+    """The seq of the last appended message."""
     version: Version
     token_estimate: Count
     token_budget: Budget | UnsetType = UNSET
+    """Present if the request had `create=true`."""
     tokenizer: str | UnsetType = UNSET
+    """Present if the request had `create=true`."""
     first_seq: Seq | UnsetType = UNSET
+    """After a batch: the seq of its first message."""
     last_seq: Seq | UnsetType = UNSET
+    """After a batch: the seq of its last message."""
     forced: Literal[True] | UnsetType = UNSET
+    """Present if the window overflowed while waiting for a summary, so that messages were
+    evicted."""
     repaired: Literal[True] | UnsetType = UNSET
+    """Present if invalid Unicode (a lone surrogate) in a message was replaced with U+FFFD."""
     recall: RecallResult | UnsetType = UNSET
     window: Annotated[msgspec.Raw, Meta(extra_json_schema=ANY_WINDOW)] | UnsetType = UNSET
+    """Present if the request asked for the window."""
     window_error: Problem | UnsetType = UNSET
+    """Present if the append succeeded, but the requested window could not be read."""
 
 
 class WindowSize(msgspec.Struct, frozen=True):
@@ -282,6 +283,7 @@ class Message(msgspec.Struct, frozen=True):
     parts: Parts
     metadata: JsonObject
     token_count: Count
+    """The size of the message in a window."""
     inserted_at: Timestamp
     window_version: Version | UnsetType = UNSET
     overtaken: Overtaken | UnsetType = UNSET
@@ -289,7 +291,9 @@ class Message(msgspec.Struct, frozen=True):
     source: Source | UnsetType = UNSET
     revision: Revision | UnsetType = UNSET
     id: str | UnsetType = UNSET
+    """The id that you gave the message."""
     pinned: bool | UnsetType = UNSET
+    """Whether the message always stays in the window."""
     usage: MessageUsage | UnsetType = UNSET
     erased: Erased | UnsetType = UNSET
     hidden: Hidden | UnsetType = UNSET
@@ -301,41 +305,37 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class ErasedResponse(msgspec.Struct, frozen=True):
-    """The result of erasing a message.
-
-    - `forks`: the ids of contexts that were copied from this one or from its owner's forks, and may
-      still have the message.
-    - `forks_complete`: false if `forks` may be incomplete. That happens if there are too many,
-      or if the API key lacks the scope `read`.
-    - `also_erased`: the other steps of an answer, and the tool results that quoted the message.
-    - `advice`: present if the bucket of files may keep erased files, as it does with versioning.
-    - `threads`: the ids of the chats whose LangGraph checkpoints may still have some of the text.
-    """
+    """The result of erasing a message."""
 
     seq: Seq
     version: Version
     forks: list[str]
+    """The ids of the contexts that were forked from this one or from its owner's forks, and may
+    still have the message."""
     forks_complete: bool
+    """False if `forks` may be incomplete. That happens if there are too many, or if the API key
+    lacks the scope `read`."""
     also_erased: list[Seq] | UnsetType = UNSET
+    """The other steps of an answer, and the tool results that quoted the message."""
     advice: str | UnsetType = UNSET
+    """Present if the bucket of files may keep erased files, as it does with versioning."""
     threads: list[str] | UnsetType = UNSET
+    """The ids of the chats whose LangGraph checkpoints may still have some of the text."""
 
 
 class MessagesResponse(msgspec.Struct, frozen=True):
-    """A page of messages.
-
-    - `previous`: pass it as `before_seq` to get older messages. Null if there are none.
-    - `next`: pass it as `after_seq` to get newer messages. Null if there are none.
-    - `last_seq`: the seq of the context's newest message.
-    - `head_seq`: the seq at which the chat currently ends. It differs from `last_seq` if the user
-      has switched back to an earlier version of an edited chat.
-    """
+    """A page of messages."""
 
     messages: list[Message]
     last_seq: Count
+    """The seq of the context's newest message."""
     previous: Seq | None
+    """Pass it as `before_seq` to get older messages. Null if there are none."""
     next: Seq | None
+    """Pass it as `after_seq` to get newer messages. Null if there are none."""
     head_seq: Count
+    """The seq at which the chat currently ends. It differs from `last_seq` if the user has switched
+    back to an earlier branch."""
     siblings: Siblings
 
 
@@ -370,7 +370,9 @@ class FormattedMessagesResponse(msgspec.Struct, frozen=True):
     """The metadata of each message that has any, by seq."""
     last_seq: Count
     previous: Seq | None
+    """Pass it as `before_seq` to get older messages. Null if there are none."""
     next: Seq | None
+    """Pass it as `after_seq` to get newer messages. Null if there are none."""
     head_seq: Count
     siblings: Siblings
     times: dict[str, Timestamp]
@@ -497,6 +499,8 @@ REDACTED = "[redacted]"
 
 
 class PoliciesResponse(msgspec.Struct, frozen=True):
+    """A list of named policies."""
+
     policies: list[NamedPolicyView]
 
 
@@ -654,19 +658,22 @@ class ClockResetResponse(msgspec.Struct, frozen=True):
 
 
 class HealthResponse(msgspec.Struct, frozen=True):
+    """The result of a health check."""
+
     status: Literal["live", "ready", "not_ready"]
     version: str | UnsetType = UNSET
     reason: str | UnsetType = UNSET
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The body of every error response. `error` is a stable, machine-readable code. `message` tells
-    a person what went wrong and how to fix it. `details` has further data, such as the name of an
-    invalid field."""
+    """The body of every error response."""
 
     error: Annotated[str, Meta(extra_json_schema={"pattern": "^[a-z_]+$"})]
+    """A stable code for your program."""
     message: str
+    """Tells a person what went wrong, and how to fix it."""
     details: JsonObject
+    """Further data, such as the name of an invalid field."""
 
 
 def exported_fields(view: Mapping[str, Any]) -> dict[str, Any]:

@@ -71,7 +71,7 @@ class LimitStatus(Limit, frozen=True, kw_only=True):
 
     used: float
     left: float
-    """It is never negative."""
+    """How much remains. It is never negative."""
 
 
 class Terms(msgspec.Struct, frozen=True):

@@ -41,20 +41,19 @@ class Closure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Ancestry(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A context's place in its family of forks.
-
-    - `uid` tells the context from others that have had its id. Unlike `incarnation`, it survives a
-      restore.
-    - `ancestors` has the contexts that it was forked from, the root first and its source last.
-    - `closed_by` has the deleted ancestors that have made this public fork private. It becomes
-      public again when all of them are restored, unless somebody has set its visibility.
-    - `closed_forks` is true for a deleted context whose deletion has closed its public forks.
-    """
+    """A context's place in its family of forks. Only the node writes it."""
 
     uid: Uid = ""
+    """Tells the context from others that have had its id. Unlike `incarnation`, it survives a
+    restore."""
     ancestors: Annotated[tuple[Ancestor, ...], Meta(max_length=ANCESTORS_MAX)] = ()
+    """For a fork, the contexts that it has messages from, with the root first and its source last.
+    If there are more than 64, the root and the nearest ones are listed."""
     closed_by: tuple[Closure, ...] = ()
+    """The deleted ancestors that have made this public fork private. It becomes public again when
+    all of them are restored, unless somebody has set its visibility."""
     closed_forks: bool = False
+    """True for a deleted context whose deletion has made its public forks private."""
 
     def root_id(self, own_id: str) -> str:
         """Return the id under which the forks of this context are indexed."""

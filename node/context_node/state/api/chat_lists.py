@@ -27,15 +27,20 @@ class ChatRow(msgspec.Struct, frozen=True):
 
     id: str
     incarnation: str
+    """Tells the chat from others that have had its id."""
     title: str | None
+    """The chat's name, as in `GET /v1/contexts/{id}`."""
     time: Timestamp
     """When its last message was written, or else when it was created. A list has the newest first,
     and equal times in the order of the ids."""
     role: Literal["owner", "member"]
+    """What this user is to the chat."""
     visibility: Literal["private", "public"]
     state: Literal["idle", "running", "waiting"]
-    """`waiting` means that an answer waits for a decision of this user."""
+    """`running` while an answer is being written or a user message waits for one, `waiting` while a
+    paused answer waits for a decision of this user, and otherwise `idle`."""
     unread: bool
+    """Whether the chat has news that this user has not marked as read."""
     news_seq: Count
     """It grows when an answer ends or a person writes in a shared chat. Send it as `read_seq` to
     mark the chat as read."""

@@ -51,7 +51,7 @@ class Passage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The name by which the model can cite it, cut at 200 characters. By default its number, from
     1."""
     title: str | None = None
-    """It is cut at 1,000 characters."""
+    """The name of its source. It is cut at 1,000 characters."""
     url: str | None = None
     """Pages get it as a link only if it is relative, `http` or `https`, and has at most 4,000
     characters."""
@@ -155,6 +155,7 @@ class Recovery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     user: Any = None
     """Who has asked."""
     data: Any = None
+    """Any JSON value that the next worker needs."""
     settings: JsonObject = {}
     """The request's settings. Leave out `instructions` and `tools`, which the node adds."""
     safe_tools: Annotated[list[str], msgspec.Meta(max_length=200)] = []

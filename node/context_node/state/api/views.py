@@ -124,12 +124,8 @@ class MarkedAnswerView(msgspec.Struct, frozen=True):
 
 class ContextView(msgspec.Struct, frozen=True):
     """A context's current settings, counters and timestamps. The settings include any overrides
-    that were sent with an append or a read.
-
-    `used_tokens` is the size of the window, including `instructions_tokens` and `tools_tokens`.
-    `preview` is the start of the first user message with text. `last_message_at` is null if there
-    are no messages. `instructions` and `tools` are returned only when you get, put or create a
-    single context.
+    that were sent with an append or a read. `instructions` and `tools` are returned only when you
+    get, put or create a single context.
 
     An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
     are absent, `metadata` is empty, and `preview` and `title` are null.
@@ -137,6 +133,7 @@ class ContextView(msgspec.Struct, frozen=True):
 
     id: str
     status: Literal["active", "tombstoned"]
+    """`tombstoned` means that the context is deleted, and can still be restored."""
     token_budget: int
     trigger_ratio: float
     target_ratio: float
@@ -144,14 +141,20 @@ class ContextView(msgspec.Struct, frozen=True):
     tokenizer: str
     metadata: JsonObject
     version: int
+    """The version of the window."""
     revision: int
+    """Grows whenever the context changes. Pass it to a `PUT` as `if_revision`."""
     incarnation: str
+    """Tells the context from others that have had its id."""
     last_seq: Count
+    """The seq of the newest message, on any branch."""
     head_seq: Annotated[int, Meta(ge=0)]
     """The seq of the last message on the chat's current branch. A chat has several branches if
     messages were edited or regenerated."""
     archived_seq: Count
+    """The seq of the newest message that has been copied to the archive."""
     used_tokens: Count
+    """The size of the window, including `instructions_tokens` and `tools_tokens`."""
     created_at: Timestamp
     updated_at: Timestamp
     tombstoned_at: Timestamp | None
@@ -159,7 +162,11 @@ class ContextView(msgspec.Struct, frozen=True):
     """The total token usage by model, including that of answers that were later replaced by an edit
     or a regeneration."""
     last_message_at: Timestamp | None
+    """When the newest message was written, or null if there is none. Only new messages change
+    it."""
     preview: str | None
+    """The first 100 characters of the first user message that has text, and is for both the model
+    and the page."""
     own_settings: JsonObject
     """The settings saved on the context itself, without the overrides that individual requests can
     send. The token budget and tokenizer are omitted if they are just the model's defaults."""
@@ -196,14 +203,15 @@ class ContextView(msgspec.Struct, frozen=True):
     remembered fact about the user is deleted or corrected, so that recall cannot bring the old fact
     back."""
     turn: TurnView | UnsetType = UNSET
+    """The newest turn."""
     members: list[str] | UnsetType = UNSET
     """The users besides its owner who may read and ask."""
     role: Role | UnsetType = UNSET
     """With the parameter `user`: what that user is to the context."""
     ancestry: Ancestry | UnsetType = UNSET
     marked_answers: list[MarkedAnswerView] | UnsetType = UNSET
-    """Only in a list with `attention=failed_answer` or `rated_down`: the context's answers with
-    that problem, the newest first."""
+    """Only in a list with `attention=failed_answer` or `rated_down`: the context's 50 newest
+    answers with that problem, the newest first."""
 
     @property
     def key(self) -> ContextKey:
@@ -311,16 +319,27 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
 
     version: Version
     last_seq: Count
+    """The seq of the newest message, on any branch."""
     head_seq: Count
+    """The seq of the last message of the active branch."""
     token_budget: Budget
     used_tokens: Count
+    """The size of the window in tokens, including its instructions and tools."""
     tokenizer: str
+    """The tokenizer that has counted the tokens."""
     token_count: Count
+    """The same as `used_tokens`."""
     needs_compaction: bool
+    """Whether the window is above its trigger and can still shrink."""
     over_budget: bool
+    """Whether even the messages that must stay exceed the token budget."""
     segments: list[Segment]
+    """How the window represents each range of messages. Messages of other branches are in a
+    `gap`."""
     prefix_hash: str
+    """The SHA-256 of the window up to `stable_through_seq`."""
     stable_through_seq: Count
+    """The seq that was newest when the window last changed other than at its end."""
     rewritten_version: Annotated[int, Meta(ge=0)]
     """The context's version number when content already in the window last changed, for example
     because old messages were dropped. It is 0 if messages have only ever been appended."""
@@ -334,11 +353,17 @@ class WindowMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """
     over_budget_reason: str | UnsetType | None = UNSET
     forced: bool | UnsetType = UNSET
+    """Whether the node had to evict messages to keep the budget, while the window was waiting for a
+    summary."""
     model: str | UnsetType = UNSET
     model_family: str | UnsetType = UNSET
     model_known: bool | UnsetType = UNSET
+    """Whether the node knows the name of the model that gets the window."""
     warnings: list[str] | UnsetType = UNSET
+    """What you should check, such as summaries that fail."""
     explanation: list[Explained] | UnsetType = UNSET
+    """Why each range of messages is in the window or not. Present only if you read with
+    `explain`."""
     stale_thinking: list[Seq] | UnsetType = UNSET
     """The seqs of messages with outdated reasoning (thinking) blocks. Present only if you read the
     window with `explain`.
