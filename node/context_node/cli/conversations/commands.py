@@ -1,15 +1,18 @@
 """Defines the options, help and output of `contextstore import` and `contextstore export`."""
 
+import asyncio
 import gzip
 import sys
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, cast
 
 import click
 
+from context_node.cli.conversations.deletions import purge_deleted, read_digests, with_deletions
 from context_node.cli.conversations.exporter import Exporter, resume_point
 from context_node.cli.conversations.importer import Importer, ImportOptions, ImportReport, dry_run
 from context_node.cli.conversations.owners import WITHOUT_OWNER
@@ -57,6 +60,12 @@ def _encoding(_context: click.Context, _option: click.Parameter, given: str | No
     "is_dry_run",
     is_flag=True,
     help="Only show how FILE would be read. Needs no node, and checks no sizes or settings.",
+)
+@click.option(
+    "--previous",
+    metavar="OLD_FILE",
+    help="The file of the previous import. Chats and messages that it has, and FILE lacks, were"
+    " deleted since, and are removed from the store for good.",
 )
 @click.option(
     "--role",
@@ -122,6 +131,7 @@ async def import_command(
     url: str,
     key: str | None,
     is_dry_run: bool,
+    previous: str | None,
     roles: dict[str, str],
     encoding: str | None,
     date_order: DateOrder | None,
@@ -166,6 +176,7 @@ async def import_command(
 
     \b
         contextstore import chats.jsonl
+        contextstore import tuesday.jsonl --previous monday.jsonl
         contextstore import messages.csv --role support=assistant --dry-run
         contextstore import chats.jsonl.gz --model gpt-5.2 --budget 4000 --prefix archive:
         contextstore import chatgpt-export.zip --user 42 --prefix chatgpt:
@@ -177,7 +188,10 @@ async def import_command(
     options = ImportOptions(
         prefix, model, budget, concurrency, batch, trust_policies, keep_order, user_field, user
     )
-    with _opened(file, roles, encoding, date_order) as conversations:
+    opened = partial(_opened, roles=roles, encoding=encoding, date_order=date_order)
+    if previous is not None:
+        await _repeat_deletions(file, previous, opened, options, None if is_dry_run else (url, key))
+    with opened(file) as conversations:
         if is_dry_run:
             with ProgressBar("read", conversations.size, unit="B", quiet=quiet) as progress:
                 report = await dry_run(conversations, progress, options)
@@ -201,6 +215,31 @@ async def import_command(
         "failed; see above. Correct them and run the same command again. It skips messages that"
         " already exist.",
     )
+
+
+async def _repeat_deletions(
+    file: str,
+    previous: str,
+    opened: Callable[[str], AbstractContextManager[ConversationFile]],
+    options: ImportOptions,
+    node: tuple[str, str | None] | None,
+) -> None:
+    """Purge the chats that have lost something since the `previous` file. `node` is a URL and an
+    API key, or None for a dry run."""
+    if not await asyncio.to_thread(Path(file).is_file):
+        raise click.UsageError("With --previous, FILE is read twice, so it must be a regular file.")
+    with opened(file) as conversations:
+        present = await read_digests(conversations)
+    with opened(previous) as conversations:
+        if node is None:
+            count = len([_ async for _ in with_deletions(conversations, present, options)])
+            click.echo(f"Would first purge {count:,} contexts that were deleted or changed since.")
+            return
+        async with connected(*node) as client:
+            report = await purge_deleted(client, conversations, present, options)
+    click.echo(f"Purged {report.purged:,} contexts that were deleted or changed since.")
+    for context_id in sorted(report.kept):
+        click.echo(f"Kept {context_id}, which has messages that are in neither file.", err=True)
 
 
 @contextmanager

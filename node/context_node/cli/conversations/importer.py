@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from context_node.cli.conversations.alignment import align
+from context_node.cli.conversations.alignment import Alignment, align
 from context_node.cli.conversations.ancestries import imported_ancestry
 from context_node.cli.conversations.named_policies import ImportedPolicies, PolicyMissing
 from context_node.cli.conversations.owners import OwnerFinder, other_user
@@ -133,7 +133,7 @@ class Importer:
     async def run(self, file: ConversationFile) -> ImportReport:
         """Import every conversation. Raises `AccessDenied` if the node rejects the API key, and
         `InvalidFileError` if the file has no conversations."""
-        entries = _entries(file, self._options)
+        entries = read_entries(file, self._options)
         await for_each(entries, partial(self._entry, file), self._options.concurrency)
         self.report.left_out = +self.report.left_out
         return self.report
@@ -260,23 +260,9 @@ class Importer:
                 "The context was deleted. Purge it first (DELETE with ?purge=true), or use"
                 " another --prefix."
             )
-        _check_same_user(found["metadata"], conversation.config)
-        stored: list[dict[str, Any]] = []
-        after: int | None = 0
-        while after is not None and after < found["last_seq"]:
-            query = f"after_seq={after}&limit={min(found['last_seq'] - after, 1000)}&branch=all"
-            if conversation.contents:  # Their files are not compared, and could fill the memory.
-                query += "&media=reference"
-            page = await self._client.request("GET", f"{path}/messages?{query}")
-            stored += page["messages"]
-            after = page["next"]
-        seqs, new, edited, is_same_chat = align(
-            stored,
-            conversation.messages,
-            found["last_seq"],
-            conversation.contents,
-            {*seqs_in(conversation.gaps)},
-        )
+        check_same_user(found["metadata"], conversation.config)
+        stored, alignment = await compare_with_stored(self._client, conversation, found)
+        seqs, new, edited, is_same_chat = alignment
         if not is_same_chat:
             raise ImportFailed(
                 "The context contains another conversation, with other messages of the user. The"
@@ -349,13 +335,32 @@ class Importer:
         return True
 
 
+async def compare_with_stored(
+    client: AsyncStore, conversation: Conversation, found: dict[str, Any]
+) -> tuple[list[dict[str, Any]], Alignment]:
+    """Return the messages of all branches of the context `found`, and their match with those of
+    `conversation`."""
+    path, last_seq = context_path(found["id"]), found["last_seq"]
+    stored: list[dict[str, Any]] = []
+    after: int | None = 0
+    while after is not None and after < last_seq:
+        query = f"after_seq={after}&limit={min(last_seq - after, 1000)}&branch=all"
+        if conversation.contents:  # Their files are not compared, and could fill the memory.
+            query += "&media=reference"
+        page = await client.request("GET", f"{path}/messages?{query}")
+        stored += page["messages"]
+        after = page["next"]
+    gaps = {*seqs_in(conversation.gaps)}
+    return stored, align(stored, conversation.messages, last_seq, conversation.contents, gaps)
+
+
 async def dry_run(
     file: ConversationFile, progress: ProgressBar, options: ImportOptions
 ) -> ImportReport:
     """Report what importing `file` into an empty store would do. No node is contacted, so sizes and
     settings are not checked."""
     report = ImportReport()
-    async for entry in _entries(file, options):
+    async for entry in read_entries(file, options):
         if (conversation := entry.conversation) is None:
             _failed(report, progress, entry, entry.problem)
             continue
@@ -402,7 +407,8 @@ def _unhidden(message: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in message.items() if name not in ("hidden", "cleared")}
 
 
-def _check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:
+def check_same_user(stored: dict[str, Any], config: dict[str, Any]) -> None:
+    """Raise `ImportFailed` if a context's metadata and a conversation's settings name two users."""
     for given in config.get("metadata"), config.get("default_metadata"):
         if isinstance(given, dict) and (difference := other_user(stored, given)):
             raise ImportFailed(
@@ -421,7 +427,8 @@ def _with_prefix(conversation: Conversation, prefix: str) -> Conversation:
     return replace(conversation, id=prefix + conversation.id, config=config)
 
 
-async def _entries(file: ConversationFile, options: ImportOptions) -> AsyncIterator[Entry]:
+async def read_entries(file: ConversationFile, options: ImportOptions) -> AsyncIterator[Entry]:
+    """Yield the file's entries with their owners. One that must not be imported has a problem."""
     owners = OwnerFinder(options.user_field, options.user)
     # In a thread, because standard input may be a slow pipe, and running requests must not wait.
     while (entry := await asyncio.to_thread(file.next)) is not None:
