@@ -35,11 +35,13 @@ nav:
   - Build:
       - A chat in Python: clients/python.md
       - A chat in TypeScript: clients/typescript.md
+      - Production and deploys: using/production.md
+      - More recipes for Python: clients/python-recipes.md
+      - More about the AI SDK: clients/ai-sdk.md
       - TypeScript with a provider's SDK: clients/typescript-sdks.md
       - A page without a framework: clients/browser.md
       - A list of chats: clients/lists.md
       - Hosts and browsers: clients/hosts.md
-      - Production and deploys: using/production.md
       - Agent frameworks: clients/python-agents.md
       - Retrieval, guards and refusals: using/requests.md
       - Users, teams and staff: using/users.md

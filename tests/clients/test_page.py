@@ -96,7 +96,7 @@ def test_a_turn_asks_the_model_once(run: Callable[[str], str], provider: Provide
 @pytest.mark.full
 def test_a_bot_sends_each_answer_once(run: Callable[[str], str], provider: Provider) -> None:
     """The second answer is for the two messages that have waited."""
-    code = block_with("def on_message(", "docs/clients/python.md", "python")
+    code = block_with("def on_message(", "docs/clients/python-recipes.md", "python")
     assert run(code + BOT) == f"7 {ANSWER}\n" * 2
     assert len(provider.answered) == 2
 

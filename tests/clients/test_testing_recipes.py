@@ -31,9 +31,10 @@ def python_app(folder: Path) -> list[str]:
 def typescript_app(folder: Path) -> list[str]:
     if missing := build_client():
         skip_outside_ci(missing)
-    create_app(folder, [INSTALLED / "ai"])
+    create_app(folder, [INSTALLED / "ai", INSTALLED / "@ai-sdk"])
+    (folder / "lib").mkdir()
     store = block_with("new Store(", "docs/clients/typescript.md")
-    files = ["store.ts", "start-node.ts", "chat.test.ts"]
+    files = ["lib/chat.ts", "start-node.ts", "chat.test.ts"]
     for name, code in zip(files, [store, *blocks(PAGE, "ts", SECTION)], strict=True):
         (folder / name).write_text(code)
     return ["node", "--test", "--test-reporter=tap"]

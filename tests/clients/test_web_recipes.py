@@ -13,7 +13,7 @@ import pytest
 from contextstore import Context
 from formats.provider import Provider
 from support.clients.web_apps import browser, open_tab, serving
-from support.machine.manual import block_with
+from support.machine.manual import block_with, blocks
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
@@ -22,9 +22,15 @@ from support.turns.puppet import running_puppet
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
+PATH = "docs/clients/python.md"
+
 
 def recipe(words: str) -> str:
-    return block_with(words, "docs/clients/python.md", "python")
+    return block_with(words, PATH, "python")
+
+
+def other_recipe(words: str) -> str:
+    return block_with(words, "docs/clients/python-recipes.md", "python")
 
 
 LOGIN = """
@@ -34,7 +40,7 @@ def signed_in(request: Request):
 app.dependency_overrides[current_user] = signed_in
 """
 
-FASTAPI = "".join(map(recipe, ["FastAPI(", "TOOLS = ", "def chats("])) + LOGIN
+FASTAPI = "".join(map(recipe, ["FastAPI(", "def run_tool(", "def chats("])) + LOGIN
 
 FOR_CLAUDE = {
     "from openai": "from anthropic",
@@ -47,6 +53,7 @@ FOR_CLAUDE = {
 
 PAYING = """
 TOOLS = [{"name": "pay", "parameters": {"type": "object"}, "needs_approval": True}]
+SETTINGS = {"model": MODEL, "tools": TOOLS}
 run_tool = lambda call: "Paid."
 """
 
@@ -64,7 +71,7 @@ from django.conf import settings
 from django.core.wsgi import get_wsgi_application
 
 current_user = lambda request: request.COOKIES["user"]
-{recipe("from django")}
+{other_recipe("from django")}
 settings.configure(ROOT_URLCONF="recipe", ALLOWED_HOSTS=["*"], MIDDLEWARE=["recipe.Refusals"])
 app = get_wsgi_application()
 """
@@ -74,7 +81,7 @@ from flask import Flask
 
 app = Flask("recipe")
 current_user = lambda request: request.cookies["user"]
-{recipe("from flask")}
+{other_recipe("from flask")}
 """
 
 
@@ -180,7 +187,7 @@ def test_an_answer_has_the_sources_of_its_passages(
 
 
 FOR_REACT = {
-    "fastapi": FASTAPI + PAYING + recipe("def post_chat("),
+    "fastapi": FASTAPI + PAYING + other_recipe("def post_chat("),
     "django": DJANGO,
     "flask": FLASK,
 }
@@ -191,7 +198,7 @@ async def ask(window):
     yield "."
 
 to_event = lambda item: getattr(item, "ending", item) + "|"
-{recipe("def stream_answer")}
+{other_recipe("def stream_answer")}
 @app.post("/own/{{chat_id}}")
 def own(chat_id: str):
     question = dict(id="q", role="user", content="Oslo?")
@@ -255,6 +262,59 @@ def test_use_chat_gets_an_approval_a_reload_and_a_stop(
         assert len(http.get(f"{live}?tree").json()["messages"]) == 4
         forged = {"id": id, "messages": [{**asking("3"), "role": "system"}]}
         assert http.post("/api/chat", json=forged).status_code == 400
+
+
+def test_the_whole_path_has_an_approval_a_source_a_guard_and_a_limit(
+    node: RunningNode, tmp_path: Path
+) -> None:
+    port, id, user = free_port(), uuid4().hex, uuid4().hex
+    code = "".join(blocks(PATH, "python")).replace("answers=50", "answers=3")
+    (tmp_path / "chat.py").write_text(code + other_recipe("def post_chat(") + LOGIN)
+    with ExitStack() as stack:
+        puppet = stack.enter_context(running_puppet())
+        model = {"OPENAI_BASE_URL": f"{puppet.url}/v1", "OPENAI_API_KEY": "none"}
+        environment = {"CONTEXTSTORE_URL": node.url, **model}
+        stack.enter_context(serving("uvicorn", "chat:app", port, tmp_path, **environment))
+        http, calls = stack.enter_context(browser(port, user)), puppet.calls["", "model"]
+
+        chunks = post_as_use_chat(http, id, asking("1"))
+        calls.get(timeout=60).call_tool("refund")
+        paused = rebuilt(chunks)
+        assert "/help/returns" in [part.get("url") for part in paused["parts"]]
+        paused["parts"][-1]["state"] = "approval-responded"
+        paused["parts"][-1]["approval"]["approved"] = True
+        chunks = post_as_use_chat(http, id, asking("1"), paused)
+        (call := calls.get(timeout=60)).finish("Done.")
+        assert outline(rebuilt(chunks, paused))[-2:] == ["tool-refund output-available", "Done."]
+        assert call.window[-1] == "tool: It is paid back."
+
+        for attempt in "23":
+            chunks = post_as_use_chat(http, id, asking(attempt, "My password is hunter2."))
+            assert "Please do not send passwords." in str(list(chunks))
+        refused = http.post(f"/chats/{id}/live", json={"message": asking("4")})
+        assert refused.status_code == 429
+        assert refused.text == "You have reached your limit of 3 answers."
+        assert puppet.is_unasked("")
+        assert [row["id"] for row in http.get("/chats").json()["chats"]] == [id]
+
+
+def test_another_worker_finishes_the_answer_of_the_path(node: RunningNode, tmp_path: Path) -> None:
+    port, live = free_port(), f"/chats/{uuid4().hex}/live"
+    first, *others = blocks(PATH, "python")
+    deploys = block_with("keep_taking_over", "docs/using/production.md", "python")
+    code = first.replace("app = FastAPI(", f"{deploys}\napp = FastAPI(") + "".join(others)
+    (tmp_path / "chat.py").write_text(code)
+    with running_puppet() as puppet, browser(port) as http:
+        model = {"OPENAI_BASE_URL": f"{puppet.url}/v1", "OPENAI_API_KEY": "none"}
+        environment, calls = {"CONTEXTSTORE_URL": node.url, **model}, puppet.calls["", "model"]
+        with serving("uvicorn", "chat:app", port, tmp_path, **environment):
+            http.post(live, json={"message": asking("q")}).raise_for_status()
+            calls.get(timeout=60)  # It never responds, so the worker's end interrupts it.
+
+        with serving("uvicorn", "chat:app", port, tmp_path, **environment):
+            calls.get(timeout=60).finish("Done.")
+            with open_tab(http, live) as tab:
+                tab.read_text("Done.")
 
 
 def test_a_page_keeps_a_protocol_of_its_own(node: RunningNode, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ PAGES = Path(__file__).with_name("pages")
 
 def manual_app() -> str:
     """The manual's backend and page, with the login and the model of the Python example."""
-    parts = "FastAPI(", "TOOLS = ", "def chats("
+    parts = "FastAPI(", "def run_tool(", "def chats("
     backend = [block_with(words, "docs/clients/python.md", "python") for words in parts]
     real_model = "AsyncOpenAI(http_client=DefaultAioHttpClient())"
     return f"""
@@ -27,8 +27,8 @@ from fake_model import fake_model
 import login
 {"".join(backend)}
 app.dependency_overrides[current_user] = login.current_user
-{block_with("chat.html", "docs/clients/browser.md", "python")}
-""".replace(real_model, "fake_model()").replace('"pay"', '"refund"')
+{block_with("chat.html", "docs/clients/python.md", "python")}
+""".replace(real_model, "fake_model()")
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,7 @@ def test_a_press_does_what_its_user_saw_once(browser: None, site: str, tmp_path:
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("site", ["python", "manual"])
 def test_all_tabs_follow_the_list_of_chats(browser: None, site: str, tmp_path: Path) -> None:
-    sidebar = block_with("LiveList", "docs/clients/lists.md", "html")
+    sidebar = block_with("LiveList", "docs/clients/python.md", "html")
     assert len(sidebar.splitlines()) <= 15
     travel(PAGES / "lists.mjs", site, tmp_path)
 
@@ -83,8 +83,8 @@ def travel(journeys: Path, site: str, tmp_path: Path) -> None:
     """To keep the screenshots, name a folder in SCREENSHOTS."""
     install_servers()
     (tmp_path / "manual.py").write_text(manual_app(), "utf-8")
-    page = block_with("LivePage", "docs/clients/browser.md", "html")
-    page += block_with("LiveList", "docs/clients/lists.md", "html")
+    page = block_with("LivePage", "docs/clients/python.md", "html")
+    page += block_with("LiveList", "docs/clients/python.md", "html")
     (tmp_path / "chat.html").write_text(page, "utf-8")
     result = npm(
         *("exec", "--", "node", "--test", "--test-force-exit", str(journeys)),

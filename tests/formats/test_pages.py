@@ -93,7 +93,7 @@ declare function currentUser(): Promise<string>;
 @pytest.mark.full
 def test_strict_typescript_accepts_the_examples(app: Path) -> None:
     reading = block_with("chat.history(", "docs/api/streams.md")
-    route = block_with("resume(chat)", "docs/clients/typescript.md")
+    route = block_with("resume(chat)", "docs/clients/ai-sdk.md")
     steps = block_with("withWindow(", "docs/clients/frameworks.md")
     (app / "chat.ts").write_text(STEP + DECLARED + TURN + reading)
     (app / "route.ts").write_text(DECLARED_FOR_ROUTE + route)

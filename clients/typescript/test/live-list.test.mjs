@@ -348,8 +348,8 @@ async function isUnread({ id }, user) {
 }
 
 test("the manual's sidebar pins and archives, in at most fifteen lines", async (context) => {
-  const page = read("clients/lists.md");
-  const [, component] = /```tsx\n(.*?)```/s.exec(page) ?? [];
+  const page = read("clients/typescript.md").split("## A sidebar")[1];
+  const [, component] = /```tsx\n\/\/ app\/sidebar.tsx\n(.*?)```/s.exec(page) ?? [];
   assert(component.trim().split("\n").length <= 15);
   const browser = newBrowser();
   await browser.chats("a", "b", "c");
@@ -358,7 +358,7 @@ test("the manual's sidebar pins and archives, in at most fifteen lines", async (
     "sidebar",
     `import { store } from "./support.mjs";
      const currentUser = () => "${browser.user}", alert = (error) => { throw error };
-     ${examples(page)[0]} ${code}`,
+     ${examples(page)[0].replace(/.*@\/lib\/chat.*/, "")} ${code}`,
   );
   const realFetch = fetch;
   context.mock.method(globalThis, "fetch", (/** @type {any} */ url, /** @type {any} */ init) => {
@@ -373,14 +373,14 @@ test("the manual's sidebar pins and archives, in at most fifteen lines", async (
     nav
       .querySelectorAll("button")
       [index].dispatchEvent(new window.MouseEvent("click", { bubbles: true, detail }));
-  await until(() => nav.textContent === "cPinArchivebPinArchiveaPinArchive");
+  await until(() => nav.textContent === "New chatcPinArchivebPinArchiveaPinArchive");
 
   click(4);
-  await until(() => nav.textContent === "aUnpinArchivecPinArchivebPinArchive");
+  await until(() => nav.textContent === "New chataUnpinArchivecPinArchivebPinArchive");
   click(3);
-  await until(() => nav.textContent === "aUnpinArchivebPinArchive");
+  await until(() => nav.textContent === "New chataUnpinArchivebPinArchive");
   click(3, 2);
   click(0);
 
-  await until(() => nav.textContent === "bPinArchiveaPinArchive");
+  await until(() => nav.textContent === "New chatbPinArchiveaPinArchive");
 });

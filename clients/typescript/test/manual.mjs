@@ -13,6 +13,22 @@ export const read = (path) =>
 export const examples = (text) => [...text.matchAll(/```ts\n(.*?)```/gs)].map(([, code]) => code);
 
 /**
+ * The server's files of the chat in TypeScript as one module, after all the changes that its page
+ * asks for. Of the routes, it has those for answers and for live pages. Its model is
+ * `globalThis.mockedModel`, and its user is `session.user`.
+ */
+export function wholeChat() {
+  const blocks = examples(read("clients/typescript.md"));
+  const [first, ...others] = blocks.filter((code) => !code.includes("followList"));
+  const withoutFirstAnswer = first.slice(0, first.indexOf("/** Every route"));
+  return [withoutFirstAnswer, ...others, "export const session = {}, after = () => {};"]
+    .join("\n")
+    .replace(/^import .*"(next\/server|@\/lib\/chat)";$/gm, "")
+    .replace("openai.chat(settings.model)", "globalThis.mockedModel")
+    .replace('"demo"', "session.user");
+}
+
+/**
  * Run TypeScript as a module of this package, and return what it exports.
  *
  * @param {string} name

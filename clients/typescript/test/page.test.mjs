@@ -5,10 +5,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, test } from "node:test";
 
-import { streamText } from "ai";
 import { MockLanguageModelV4, simulateReadableStream } from "ai/test";
-import { respond } from "contextstore-client/ai-sdk";
-import { examples, read, run } from "./manual.mjs";
+import { examples, read, run, wholeChat } from "./manual.mjs";
 import { mockModel } from "./models.mjs";
 import { store } from "./support.mjs";
 
@@ -88,7 +86,7 @@ test("the route of useChat stores an answer, also if the page is closed", async 
     doStream: async () => ({ stream: simulateReadableStream({ chunks, chunkDelayInMs: 10 }) }),
   });
   Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
-  const routes = example("resume(chat)", "clients/typescript.md");
+  const routes = example("resume(chat)", "clients/ai-sdk.md");
   const { DELETE, GET, POST, session } = await run(
     "route",
     `export const session = { user: "noa" };
@@ -135,29 +133,55 @@ for (const [index, section] of read("using/chat.md").split("\n## ").entries()) {
   if (code) test(`the recipe ${section.split("\n")[0]}`, () => run(`recipe-${index}`, code));
 }
 
-test("the app that outlives a deploy answers, and names itself", async () => {
+/**
+ * Post a user message to the route of the chat in TypeScript.
+ *
+ * @param {any} app
+ * @param {string} id
+ * @param {string} text
+ * @returns {Promise<Response>}
+ */
+function send(app, id, text) {
+  const message = { id: crypto.randomUUID(), role: "user", parts: [{ type: "text", text }] };
+  const body = JSON.stringify({ id, message });
+  return app.POST(new Request("http://page", { method: "POST", body }));
+}
+
+test("the app that outlives a deploy answers, and closes its client at a signal", async () => {
+  Object.assign(globalThis, { mockedModel: mockModel(["On its way."]) });
+  const named = example("stores.push", "using/production.md");
+  const worker = example("keepTakingOver", "using/production.md").replace(/.*@\/lib.*/, "");
   const app = await run(
     "deploys",
-    `const model = (await import("./models.mjs")).mockModel(["On its way."]), toolsOf = () => ({});
-     ${example("keepTakingOver", "using/production.md")}`,
+    `export const signals = {}, exited = Promise.withResolvers();
+     const once = (name, listener) => (signals[name] = listener);
+     const process = { once, exit: exited.resolve };
+     ${wholeChat().replace(/^export const store = .*/m, named)} ${worker}`,
   );
-  const message = { id: "q", role: "user", parts: [{ type: "text", text: "Where is it?" }] };
-  const response = await app.answer(app.store.context(`deployed-${Date.now()}`), { message });
-  assert.match(await response.text(), /way/);
-  await app.store.close();
+  const id = (app.session.user = `deployed-${Date.now()}`);
+  assert.match(await (await send(app, id, "Where is it?")).text(), /way/);
+
+  app.signals.SIGTERM();
+  await app.exited.promise;
+
+  assert.equal((await send(app, id, "And now?")).status, 503);
 });
 
-test("the answer has the sources of the passages", async () => {
-  const { search } = await run("passages", example("function search", "clients/typescript.md"));
-  const message = { id: "q", role: "user", parts: [{ type: "text", text: "Can I return it?" }] };
+test("the chat with useChat has sources, a guard and a limit", async () => {
   const model = mockModel(["Yes [1]."]);
-  const response = await respond(
-    store.context(`passages-${Date.now()}`),
-    /** @type {any} */ ({ message }),
-    (window) => streamText({ model, ...window }),
-    { passages: search },
-  );
-  assert.match(await response.text(), /source-url.*\/help\/returns/);
+  Object.assign(globalThis, { mockedModel: model });
+  const app = await run("whole", wholeChat().replace("answers: 50", "answers: 2"));
+  const id = (app.session.user = `whole-${Date.now()}`);
+
+  const answered = await (await send(app, id, "Can I return it?")).text();
+  const rejected = await (await send(app, id, "My password is hunter2.")).text();
+  const refused = await send(app, id, "Hello?");
+
+  assert.match(answered, /source-url.*\/help\/returns/);
+  assert.match(rejected, /Please do not send passwords/);
+  assert.equal(refused.status, 429);
+  assert.equal(await refused.text(), "You have reached your limit of 2 answers.");
+  assert.equal(model.doStreamCalls.length, 1);
 });
 
 test("the chat with useChat, and its recipes", async () => {
@@ -168,19 +192,14 @@ test("the chat with useChat, and its recipes", async () => {
     await chat.update({ metadata: { title: "Mine" } }); // The user is faster than the model.
     return /** @type {any} */ (title);
   };
-  Object.assign(globalThis, { AI_SDK_DEFAULT_PROVIDER: { languageModel: () => model } });
-  const [chatPage] = read("clients/typescript.md").split("## Without `useLiveChat`");
+  Object.assign(globalThis, { mockedModel: model });
   const code = [
-    ...examples(chatPage),
+    wholeChat(),
     ...["nameChat", "download"].map((name) => example(name, "using/chat.md")),
     example("shareCopy", "using/users.md"),
   ];
-  const app = await run(
-    "moving",
-    `export const session = { user: "mia" };
-     const currentUser = () => session.user, after = () => {};
-     ${code.join("\n").replace(/.*next\/server.*/, "")}`,
-  );
+  const app = await run("moving", code.join("\n"));
+  app.session.user = "mia";
   const id = `moved-${Date.now()}`;
   const url = `data:application/zip;base64,${btoa("a".repeat(100_000))}`;
   const parts = [
@@ -207,7 +226,7 @@ test("the chat with useChat, and its recipes", async () => {
 
   const copy = await app.shareCopy(chat);
   app.session.user = "eve";
-  assert.deepEqual([(await post()).status, (await get(id)).status], [403, 403]);
+  assert.deepEqual([(await post()).status, (await get(id)).status], [404, 403]);
   assert.equal((await (await get(copy.id)).json()).messages.length, 2);
   assert.equal((await app.DELETE(undefined, { params: { id: copy.id } })).status, 403);
 
