@@ -103,6 +103,8 @@ generate: setup console/node_modules/.installed clients/typescript/node_modules/
 	$(BIN)/python tools/cli_docs.py docs/reference/cli.md
 	$(BIN)/python tools/resource_docs.py docs/reference/resources.md
 	$(BIN)/python tools/http_docs.py docs/reference/http.md
+	$(BIN)/python tools/metrics_docs.py docs/reference/metrics.md
+	$(BIN)/python tools/sql_docs.py docs/reference/sql.md
 	$(BIN)/python tools/monitoring_files.py
 	$(BIN)/python tools/runbook_page.py
 	$(BIN)/python tools/make_sync_client.py

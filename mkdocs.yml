@@ -71,7 +71,7 @@ nav:
       - Archive, SQL and files: operating/archive.md
       - Security and tenants: operating/security.md
       - Privacy: operating/privacy.md
-      - Monitoring and log events: operating/monitoring.md
+      - Monitoring: operating/monitoring.md
       - Troubleshooting: operating/troubleshooting.md
   - Reference:
       - Promises: promises.md
@@ -83,6 +83,9 @@ nav:
       - Resources: reference/resources.md
       - Settings: reference/settings.md
       - Command line: reference/cli.md
+      - Metrics: reference/metrics.md
+      - Log events: reference/log-events.md
+      - SQL views: reference/sql.md
       - Changelog: changelog.md
   - Extras:
       - The library: using/library.md

@@ -59,7 +59,7 @@ def test_history_is_copied_byte_for_byte_and_purges_are_applied(dsn: str, tmp_pa
         exported = set(re.findall(r"^# TYPE (contextstore_archive_\S+) ", text, re.MULTILINE))
         assert exported == set(
             re.findall(
-                r"`(contextstore_archive_[a-z_]+)", (ROOT / "docs/operating/archive.md").read_text()
+                r"`(contextstore_archive_[a-z_]+)", (ROOT / "docs/reference/metrics.md").read_text()
             )
         )
         assert call(f"{node.url}/v1/contexts/talk-0?purge=true", "DELETE")[0] == 204

@@ -10,6 +10,7 @@ from typing import Any
 import asyncpg
 import pytest
 
+from context_node.jobs.archive.view_comments import VIEWS
 from formats.conversations import DIALECTS, conversations, is_models
 from support.api.turn_calls import MODEL, Talk
 from support.archive import archive_calls
@@ -66,6 +67,24 @@ HOSTED = [
     {"type": "mcp_call", "id": "m", "name": "roll", "arguments": "{}",
      "output": "4", "error": None},
 ]
+RUN = {"name": "nova_code_interpreter", "input": ARGS, "type": "server_tool_use"}
+HOSTED_BY_FORMAT = {
+    "gemini": {"role": "model", "parts": [
+        {"executableCode": {"language": "PYTHON", "code": "1/0"}},
+        {"codeExecutionResult": {"outcome": "OUTCOME_FAILED", "output": "ZeroDivisionError"}},
+        {"executable_code": {"language": "PYTHON", "code": "print(2)"}},
+        {"code_execution_result": {"outcome": "OUTCOME_OK", "output": "2"}},
+        {"toolCall": {"id": "g", "toolType": "GOOGLE_SEARCH_WEB", "args": ARGS}},
+        {"toolResponse": {"id": "g", "toolType": "GOOGLE_SEARCH_WEB", "response": {"hits": 1}}},
+        {"functionCall": {"id": "f", "name": "find", "args": ARGS}},
+    ]},
+    "bedrock": {"role": "assistant", "content": [
+        {"toolUse": {"toolUseId": "a", **RUN}},
+        {"toolUse": {"toolUseId": "b", **RUN}},
+        {"toolResult": {"toolUseId": "b", "content": [{"json": 1}], "status": "error"}},
+        {"toolResult": {"toolUseId": "a", "content": [{"json": 4}]}},
+    ]},
+}
 # fmt: on
 
 
@@ -100,10 +119,8 @@ async def test_the_queries_of_the_manual_count_each_turn_once(dsn: str, tmp_path
     said, billed, users, tools, rated, endings = [
         [*map(tuple, await connection.fetch(sql))] for sql in QUESTIONS.values()
     ]
-    for view, table in re.findall(r"(?s)### (\w+)\n(.*?)(?=\n##)", MANUAL):
-        columns = (await connection.prepare(f"TABLE contextstore.{view}")).get_attributes()
-        documented = re.findall(r"`(\w+)`", "".join(re.findall(r"(?m)^\|(.*?)\|", table)))
-        assert sorted(each.name for each in columns) == sorted(documented)
+    for view in VIEWS:
+        await connection.execute(f"TABLE contextstore.{view.name}")  # The analyst may read it.
     await connection.close()
 
     assert said == [("user", ASKED), ("assistant", ANSWER)]
@@ -132,6 +149,40 @@ async def test_hosted_tools_and_text_that_jsonb_refuses_are_there(dsn: str, tmp_
     ]
     texts = await query(dsn, "SELECT text FROM contextstore.chat_messages")
     assert texts == [("a\ufffd\ufffd\\u0000",)]
+
+
+async def test_the_tools_that_gemini_and_bedrock_run_are_calls(dsn: str, tmp_path: Path) -> None:
+    async with serving(tmp_path, dsn) as (one, archived):
+        for name, message in HOSTED_BY_FORMAT.items():
+            path = f"/contexts/{name}/messages?create=true&format={name}"
+            await one.ask("POST", path, {"message": message})
+        await archived()
+    calls = "SELECT position, tool, status, output FROM contextstore.tool_calls"
+    assert await query(dsn, f"{calls} ORDER BY context_id, position") == [
+        (1, "nova_code_interpreter", "succeeded", '[{"json": 4}]'),
+        (2, "nova_code_interpreter", "failed", '[{"json": 1}]'),
+        (1, "code_execution", "failed", "ZeroDivisionError"),
+        (3, "code_execution", "succeeded", "2"),
+        (5, "GOOGLE_SEARCH_WEB", "succeeded", '{"hits": 1}'),
+        (7, "find", "unanswered", None),
+    ]
+
+
+async def test_every_view_and_column_has_its_comment(dsn: str, tmp_path: Path) -> None:
+    async with serving(tmp_path, dsn) as (one, archived):
+        await one.chat("chat", ASKED)
+        await archived()
+    comments = """
+        SELECT relname, obj_description(pg_class.oid), attname, col_description(attrelid, attnum)
+        FROM pg_class JOIN pg_attribute ON attrelid = pg_class.oid
+        WHERE relnamespace = 'contextstore'::regnamespace AND relkind = 'v' AND relname !~ '^_'
+        ORDER BY relname, attnum
+    """
+    assert await query(dsn, comments) == [
+        (view.name, view.meaning, *column)
+        for view in sorted(VIEWS, key=lambda view: view.name)
+        for column in view.columns.items()
+    ]
 
 
 @pytest.mark.parametrize("level", [nullcontext, previous_level])

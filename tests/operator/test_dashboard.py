@@ -28,16 +28,7 @@ def cluster(name: str = "demo", namespace: str = "apps", **spec: Any) -> Any:
 
 
 def known_metrics() -> set[str]:
-    """The metrics in the documentation, which other tests compare with a node, and those of the
-    operator."""
-    files = (
-        "docs/operating/monitoring.md",
-        "docs/operating/archive.md",
-        "docs/using/gateway.md",
-        "operator/context_operator/manager.py",
-    )
-    text = "".join((ROOT / file).read_text() for file in files)
-    return set(re.findall(r"contextstore_[a-z_]+", text))
+    return {metric.name for metric in tool("metrics_docs").declared_metrics()}
 
 
 def queries(shown: dict[str, Any]) -> list[str]:

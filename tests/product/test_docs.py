@@ -9,9 +9,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from prometheus_client import generate_latest
 
+from context_gateway.base.metrics import CacheCollector
+from context_gateway.base.metrics import Metrics as GatewayMetrics
 from context_node.http.responses import ERROR_STATUS
 from context_node.jobs.summaries.replacements import read_replacement
+from context_operator.manager import Metrics as OperatorMetrics
+from context_windows import Cache
 from support.api.cluster_calls import download, send
 from support.machine.missing import skip_outside_ci
 from support.machine.ports import free_port
@@ -159,13 +164,24 @@ def test_the_errors_table_has_every_code_with_its_status() -> None:
     assert documented == dict(ERROR_STATUS)
 
 
+@pytest.mark.parametrize("name", ["metrics", "sql"])
+def test_a_generated_reference_is_current(name: str) -> None:
+    expected = tool(f"{name}_docs").documentation()
+    assert page(f"reference/{name}.md") == expected, "run `make generate`"
+
+
 @pytest.mark.slow
-def test_the_metrics_table_has_every_metric(tmp_path: Path) -> None:
-    table = page("operating/monitoring.md").split("## Metrics")[1].split("## ")[0]
-    documented = set(re.findall(r"`(contextstore_\w+)", table))
+def test_the_reference_has_the_metrics_that_the_programs_serve(tmp_path: Path) -> None:
+    gateway = GatewayMetrics().registry
+    gateway.register(CacheCollector(Cache()))
     with running_node(tmp_path, "--shards", "2") as node:
         text = download(f"{node.url}/metrics").decode()
-    assert documented == set(re.findall(r"^# HELP (contextstore_\w+)", text, re.MULTILINE))
+    for registry in (gateway, OperatorMetrics().registry):
+        text += generate_latest(registry).decode()
+    served = re.findall(r"^# TYPE (contextstore_\w+)(?<!_created) (\w+)", text, re.MULTILINE)
+    # The archive's own tests compare its metrics.
+    row = r"^\| `(contextstore_(?!archive_)\w+)` \| (\w+) "
+    assert sorted(re.findall(row, page("reference/metrics.md"), re.MULTILINE)) == sorted(served)
 
 
 @pytest.mark.parametrize("name", sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md")))

@@ -48,7 +48,7 @@ def test_the_table_has_exactly_the_events_of_the_code() -> None:
     found.remove("f'{self.name}_not_reloaded'")
     found |= {f"{name}_not_reloaded" for name in ("keys", "certificate", "cluster_secret")}
     assert {name for name in found if not re.fullmatch("[a-z_]+", name)} == set()
-    table = (ROOT / "docs/operating/monitoring.md").read_text("utf-8").split("## Log events")[1]
+    table = (ROOT / "docs/reference/log-events.md").read_text("utf-8")
     rows = re.findall(r"^\| (`[^|]*) \|", table, re.MULTILINE)
     assert {name for row in rows for name in re.findall("`([a-z_]+)`", row)} == found
 

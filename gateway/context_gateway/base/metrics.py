@@ -1,4 +1,4 @@
-"""The gateway's Prometheus metrics, which docs/using/gateway.md describes."""
+"""The gateway's Prometheus metrics, which docs/reference/metrics.md lists."""
 
 from collections.abc import Iterator
 
@@ -16,23 +16,41 @@ class Metrics:
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         ProcessCollector(registry=self.registry)
-        self.requests = self._counter("requests", "Requests, by their result.", "route", "status")
-        self.calls = self._counter("upstream_calls", "Calls of the model, by result.", "outcome")
-        self.tokens = self._counter("tokens", "Tokens of the calls of the model.", "kind")
-        self.estimates = self._counter("estimated_calls", "Calls whose tokens were estimated.")
-        self.recordings = self._counter("recordings", "Answers to record, by result.", "outcome")
+        self.requests = self._counter(
+            "requests", "Requests, by route and status.", "route", "status"
+        )
+        self.calls = self._counter(
+            "upstream_calls",
+            "Calls of the model. The outcome is `ok`, `overflow`, `refused`, `rate_limited`,"
+            " `failed` or `cancelled`.",
+            "outcome",
+        )
+        self.tokens = self._counter(
+            "tokens",
+            "Tokens of the calls of the model. The kind is `input`, `cached` or `output`.",
+            "kind",
+        )
+        self.estimates = self._counter(
+            "estimated_calls",
+            "Calls of the model that reported no usage, so that their tokens were estimated.",
+        )
+        self.recordings = self._counter(
+            "recordings",
+            "Recordings of chats. The outcome is `ok`, `skipped` or `failed`.",
+            "outcome",
+        )
         for outcome in ("ok", "skipped", "failed"):
             self.recordings.labels(outcome)
         for outcome in ("ok", "overflow", "refused", "rate_limited", "failed", "cancelled"):
             self.calls.labels(outcome)
         self.upstream_up = Gauge(
             f"{PREFIX}_upstream_up",
-            "Whether the model's server answered the last check.",
+            "1 if the model's server responded to the last check, which runs every ten seconds.",
             registry=self.registry,
         )
         self.store_up = Gauge(
             f"{PREFIX}_store_up",
-            "0 if the gateway has a store and does not reach it.",
+            "0 if the gateway has a store and cannot connect to it.",
             registry=self.registry,
         )
         self.store_up.set(1)
@@ -63,8 +81,12 @@ class CacheCollector(Collector):
         self._cache = cache
 
     def collect(self) -> Iterator[CounterMetricFamily]:
-        text = "Windows that were fitted, by what the cache had for them."
-        lookups = CounterMetricFamily(f"{PREFIX}_cache_lookups", text, labels=["outcome"])
+        lookups = CounterMetricFamily(
+            f"{PREFIX}_cache_lookups",
+            "Windows that were fitted. The outcome in the cache is `hit`, `partial`, or `miss`,"
+            " which reads the whole history.",
+            labels=["outcome"],
+        )
         for outcome, count in self._cache.lookups.items():
             lookups.add_metric([outcome], count)
         yield lookups

@@ -353,8 +353,9 @@ class HttpMetrics(Collector):
         disable_created_metrics()  # type: ignore[no-untyped-call]
         durations = Histogram(
             f"{PREFIX}_request_duration_seconds",
-            "Time from a request's headers to its response, by route. Without streams, exports,"
-            " probes, administration and the time that a question waits for its turn.",
+            "Time from a request's headers to its response. It leaves out streams, exports,"
+            " `/v1/live`, `/v1/takeovers`, probes, administration, and the time that a user"
+            " message waits for its turn.",
             ["route"],
             registry=environment.registry,
             buckets=BUCKETS_S,
@@ -384,7 +385,8 @@ class HttpMetrics(Collector):
         counts, queue = self._environment.metrics, self._environment.admission.queue
         requests = CounterMetricFamily(
             f"{PREFIX}_requests",
-            "Completed requests, by route and status class. 404 and 409 of a route count apart.",
+            "Completed requests, by route and status class. `404` and `409` count apart from"
+            " `4xx`. A stream or a report to `/v1/live` counts as `5xx` if it fails later.",
             labels=["route", "status"],
         )
         for (route, kind), count in self._requests.items():
@@ -401,7 +403,7 @@ class HttpMetrics(Collector):
         yield gauge("http_streams", "Open streams.", counts.streams)
         yield counter(
             "http_refused_connections",
-            "New connections rejected because all others were busy.",
+            "New connections that were rejected because all others were busy.",
             counts.refused_connections,
         )
         yield counter(

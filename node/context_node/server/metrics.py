@@ -77,10 +77,10 @@ def node_registry(node: Node, keyring: KeyRing | None, compactors: Compactors) -
 def node_metrics(node: Node) -> Iterator[Metric]:
     """Yield the general metrics of a node. While its storage is closed, at startup or on a full
     disk, only `ready`, `memory_limit_bytes` and `disk_full_recoveries` exist."""
-    yield gauge("ready", "1 while the node serves.", int(node.state.is_ready))
+    yield gauge("ready", "1 while the node serves requests.", int(node.state.is_ready))
     yield gauge(
         "memory_limit_bytes",
-        "Memory that the process may use. It sizes its caches by this.",
+        "Memory that the process may use. The node sizes its caches by this.",
         node.options.memory_bytes,
     )
     yield counter(
@@ -117,49 +117,61 @@ def _raft_metrics(node: Node, engine: Engine) -> Iterator[Metric]:
     """Yield the metrics of the Raft log and of this node's replicas."""
     cluster = node.cluster
     writer, replicas = engine.writer, list(engine.replicas.values())
-    yield counter("log_commits", "Commits of the log, one fsync each.", writer.commits)
+    yield counter("log_commits", "Commits of the Raft log. Each takes one fsync.", writer.commits)
     yield counter(
         "log_records",
-        "Records in those commits. Divided by commits: records for each fsync.",
+        "Records in the commits of the Raft log. Divide it by the commits to get the"
+        " records for each fsync.",
         writer.records,
     )
-    yield counter("log_bytes", "Bytes of those records.", writer.record_bytes)
-    yield counter("entries_applied", "Log entries applied.", engine.applied)
+    yield counter(
+        "log_bytes", "Bytes of the records in the commits of the Raft log.", writer.record_bytes
+    )
+    yield counter("entries_applied", "Entries of the Raft log that were applied.", engine.applied)
     yield gauge(
         "log_memory_bytes",
-        "Size of the log entries in memory, of all shards.",
+        "Size of the Raft log's entries in memory, of all shards.",
         sum(replica.log_bytes for replica in replicas),
     )
-    yield gauge("shards", "Replicas on this node, including the system group.", len(replicas))
+    yield gauge(
+        "shards", "Shard replicas on this node, including that of the system group.", len(replicas)
+    )
     yield gauge(
         "shards_stopped",
-        "Replicas that stopped after an error; see the log.",
+        "Shard replicas on this node that have stopped after an error. The log has the reason.",
         sum(one.failure is not None for one in replicas),
     )
     level = cluster.members.level() if cluster is not None else node.options.revision
     yield gauge("feature_level", "Newest revision of commands that the cluster uses.", level)
     yield gauge(
         "commit_mean_seconds",
-        "Running mean of the duration of a log commit.",
+        "Running mean of the time that a commit of the Raft log takes.",
         engine.disk.mean_s,
     )
     is_slow = node.store.has_slow_disk
     yield gauge(
         "disk_slow",
-        "1 while this node's disk is slow; it hands over its leaderships then.",
+        "1 while a commit takes longer than `slow_disk_s`. The node then hands over its"
+        " leaderships.",
         int(is_slow),
     )
-    yield gauge("shards_led", "Groups that this node leads.", sum(one.leads for one in replicas))
+    yield gauge(
+        "shards_led", "Raft groups that this node leads.", sum(one.leads for one in replicas)
+    )
     yield gauge(
         "shards_quiesced",
-        "Idle groups that do not tick.",
+        "Raft groups on this node that are idle, and so do not tick.",
         sum(one.is_quiesced for one in replicas),
     )
     changes = engine.leaderships
     yield counter("leaderships_gained", "Leaderships that this node has gained.", changes.gained)
     lost = {reason.value: count for reason, count in changes.lost.items()}
-    yield by_cause(
-        "leaderships_lost", "Leaderships that this node has lost, by reason.", lost, "reason"
+    yield by_label(
+        "leaderships_lost",
+        "Leaderships that this node has lost: `handed_over` as planned, `replaced` in an"
+        " election, `unheard` by a majority, or `removed` with its voter.",
+        lost,
+        "reason",
     )
 
 
@@ -199,16 +211,16 @@ def _cache_metrics(maintenance: Maintenance) -> Iterator[Metric]:
         "Size of applied changes that are not in the state databases yet.",
         maintenance.dirty_bytes,
     )
-    yield gauge("hot_contexts", "Contexts in memory.", maintenance.cache.contexts)
-    yield gauge("hot_bytes", "Estimated memory of those contexts.", maintenance.cache.bytes)
+    yield gauge("hot_contexts", "Chats in memory.", maintenance.cache.contexts)
+    yield gauge("hot_bytes", "Estimated size of the chats in memory.", maintenance.cache.bytes)
     yield counter(
         "window_prefixes_unloaded",
-        "Windows whose older messages left memory; a compaction reads them from disk.",
+        "Windows whose older messages were dropped from memory. A compaction reads them from disk.",
         maintenance.cache.unloaded,
     )
     yield counter(
         "contexts_evicted",
-        "Contexts removed from memory; the next use reads them from disk.",
+        "Chats that were dropped from memory. Their next use reads them from disk.",
         maintenance.cache.evicted,
     )
 
@@ -217,45 +229,63 @@ def _chat_metrics(node: Node) -> Iterator[Metric]:
     """Yield the metrics on window reads, streamed answers, and the automatic search for earlier
     messages that match a question (recall)."""
     windows = node.windows.counts
-    yield gauge("window_cache_bytes", "Memory of the rendered windows.", node.windows.size_bytes)
-    yield counter("window_hits", "Reads that wrote only new messages, or none.", windows.hits)
+    yield gauge(
+        "window_cache_bytes", "Size of the cache of rendered windows.", node.windows.size_bytes
+    )
+    yield counter(
+        "window_hits",
+        "Reads of a window that had to render only its new messages, or none.",
+        windows.hits,
+    )
     yield counter(
         "window_writes_from_nothing",
-        "Reads that wrote a whole window: the first, and after a rewrite or an eviction.",
+        "Reads that had to render a whole window: its first read, and the next after a"
+        " rewrite or after it was dropped from the cache.",
         windows.writes_from_nothing,
     )
     answers = node.service.answers
-    yield gauge("live_answers", "Drafts in the shards that this node leads.", answers.count_led())
+    yield gauge(
+        "live_answers",
+        "Answers in progress, in the shards that this node leads.",
+        answers.count_led(),
+    )
     yield gauge(
         "waiting_questions",
-        "Questions that wait for an earlier answer, in the shards that this node leads.",
+        "User messages that wait for an earlier answer, in the shards that this node leads.",
         answers.count_waiting(),
     )
     yield from answers.first_words.collect()
-    yield by_cause("answers", "Answers that have ended, by ending.", answers.endings, "ending")
-    yield by_cause(
+    yield by_label("answers", "Answers that have ended, by ending.", answers.endings, "ending")
+    yield by_label(
         "takeovers",
-        "Turns that have lost their worker: taken over, or why they were left to their user.",
+        "Turns that have lost their worker. An answer is taken over `after_crash` or"
+        " `after_handover`, is left to its user as `unsafe`, `declined` or `too_old`, or has"
+        " `failed`.",
         answers.takeovers,
         "outcome",
     )
     gate = node.service.limit_gate
-    yield by_cause(
+    yield by_label(
         "limit_checks",
-        "Questions that a limit has refused, or that were decided without the gate or some sums.",
+        "User messages that an account's limit has `refused`, or that were `unchecked`:"
+        " decided without the gate, or without the sums of a shard.",
         {"refused": gate.refused, "unchecked": gate.unchecked},
         "outcome",
     )
     recalls = node.service.appends.recaller.counts
-    yield by_cause(
+    yield by_label(
         "recalls",
-        "Questions with recall: recalled, or why it was skipped.",
+        "User messages for which recall was on. The cause is `recalled`, or the reason why"
+        " recall was skipped.",
         recalls.outcomes,
+        "cause",
     )
-    yield counter("recalled_tokens", "Tokens of the blocks of recalls.", recalls.tokens)
+    yield counter("recalled_tokens", "Tokens that recall has added to windows.", recalls.tokens)
     yield counter("window_patches", "Windows that were sent as patches.", windows.patches)
     yield counter(
-        "windows_evicted", "Rendered windows that were dropped to make room.", windows.evictions
+        "windows_evicted",
+        "Rendered windows that were dropped from the cache to make room.",
+        windows.evictions,
     )
 
 
@@ -265,7 +295,7 @@ def _maintenance_metrics(maintenance: Maintenance) -> Iterator[Metric]:
     yield counter("checkpoints", "Checkpoints of state databases.", maintenance.checkpoints)
     yield counter(
         "vacuums",
-        "Vacuum runs that removed the bytes of purged contexts from the files.",
+        "Vacuum runs that removed the bytes of purged chats from the database files.",
         maintenance.vacuum.count,
     )
 
@@ -283,15 +313,36 @@ def shard_metrics(shards: ShardDirectory) -> Iterator[Metric]:
         one.store for one in shards.all() if one.shard != SYSTEM_SHARD and one.store.applied().index
     ]
     families = [
-        GaugeMetricFamily(f"contextstore_shard_{name}", text, labels=["shard"])
-        for name, text in (
-            ("stored_index", "The log entry up to which the other values count."),
-            ("contexts", "Contexts, also deleted ones until they are purged."),
-            ("messages", "Messages in their histories."),
-            ("saved_tokens", "Tokens of their histories, less those of their windows."),
-            ("windows_over_budget", "Windows of active contexts that exceed their budget."),
-            ("size_bytes", "Size of the used pages of the state database."),
-        )
+        GaugeMetricFamily(
+            "contextstore_shard_stored_index",
+            "Index of the Raft log's entry up to which the replica's other values count.",
+            labels=["shard"],
+        ),
+        GaugeMetricFamily(
+            "contextstore_shard_contexts",
+            "Chats in a shard replica. Deleted chats count until they are purged.",
+            labels=["shard"],
+        ),
+        GaugeMetricFamily(
+            "contextstore_shard_messages",
+            "Messages in the histories of a shard replica.",
+            labels=["shard"],
+        ),
+        GaugeMetricFamily(
+            "contextstore_shard_saved_tokens",
+            "Tokens of a shard replica's histories, minus those of its windows.",
+            labels=["shard"],
+        ),
+        GaugeMetricFamily(
+            "contextstore_shard_windows_over_budget",
+            "Windows of active chats that exceed their token budget.",
+            labels=["shard"],
+        ),
+        GaugeMetricFamily(
+            "contextstore_shard_size_bytes",
+            "Size of the used SQLite pages of a shard replica's state database.",
+            labels=["shard"],
+        ),
     ]
     for store in stores:
         values = (store.applied().index, *store.shard_totals)
@@ -306,7 +357,8 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
     watch = node.cluster.watch if node.cluster else None
     conditions = GaugeMetricFamily(
         "contextstore_node_condition",
-        "1 for each condition of a node, as this node knows it; see the runbook.",
+        "1 for each condition that a node has. Every node reports the conditions of all"
+        " nodes, and the runbook explains them.",
         labels=["node", "condition"],
     )
     for name, condition in sorted(set(node.conditions())):
@@ -332,17 +384,17 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
     )
     yield gauge(
         "shards_under_replicated",
-        "Shards with fewer complete replicas than wanted.",
+        "Shards that have fewer complete replicas than they should.",
         watch.count_under_replicated() if watch else 0,
     )
     yield counter(
         "corruptions",
-        "Corrupt databases that were found, also those that are repaired.",
+        "Corrupt databases that were found, including those that have been repaired.",
         node.store.directory.corruptions,
     )
     yield gauge(
         "files_corrupt",
-        "Files of messages whose content was found wrong or lost, and is not repaired.",
+        "Files of messages that were found to be wrong or lost, and have not been repaired.",
         len(node.service.files.corrupt),
     )
     yield counter("scrubs", "Complete checks of all data.", node.scrub.count if node.scrub else 0)
@@ -359,12 +411,12 @@ def _health_metrics(node: Node) -> Iterator[Metric]:
     )
     yield gauge(
         "certificate_expiry_timestamp_seconds",
-        "Unix time at which the first of the node's certificates ends.",
+        "Unix time at which the first of the node's certificates expires.",
         node.health.certificate_expires_at(),
     )
     yield gauge(
         "recent_crashes",
-        "Runs of this node in the last 10 minutes that ended without a stop.",
+        "Runs of this node in the last 10 minutes that ended without a clean shutdown.",
         node.health.crashes(),
     )
 
@@ -392,22 +444,26 @@ def archive_metrics(archiver: Archiver, cold: ColdReads) -> Iterator[Metric]:
     counters = archiver.counters
     yield gauge(
         "archive_lag_messages",
-        "Messages that are not archived yet, of the shards that this node leads.",
+        "Messages that are not archived yet, in the shards that this node leads.",
         archiver.lag_messages,
     )
-    yield gauge("archive_lag_bytes", "Bytes of those messages.", archiver.lag_bytes)
-    yield gauge("archive_lag_seconds", "Age of the oldest of those messages.", archiver.lag_s)
+    yield gauge(
+        "archive_lag_bytes", "Bytes of the messages that are not archived yet.", archiver.lag_bytes
+    )
+    yield gauge(
+        "archive_lag_seconds", "Age of the oldest message that is not archived yet.", archiver.lag_s
+    )
     yield gauge(
         "archive_late",
-        "1 while the archive is more than archive_lag_warn_bytes behind.",
+        "1 while the archive is more than `archive_lag_warn_bytes` behind.",
         int(counters.is_late),
     )
     yield counter("archive_messages", "Messages copied to the archive.", counters.messages)
-    yield counter("archive_bytes", "Bytes of those messages.", counters.bytes)
+    yield counter("archive_bytes", "Bytes of the messages copied to the archive.", counters.bytes)
     yield counter("archive_batches", "Transactions that copied messages.", counters.batches)
     yield counter(
         "archive_erased_contexts",
-        "Purged contexts that were erased from the archive.",
+        "Purged chats that were erased from the archive.",
         counters.erased,
     )
     yield counter(
@@ -420,16 +476,19 @@ def archive_metrics(archiver: Archiver, cold: ColdReads) -> Iterator[Metric]:
         "Queries to Postgres for trimmed messages.",
         cold.reads,
     )
-    yield counter("archive_cold_messages", "Messages that those queries returned.", cold.messages)
+    yield counter(
+        "archive_cold_messages", "Trimmed messages that were read from Postgres.", cold.messages
+    )
     yield counter(
         "archive_cold_cached_messages",
-        "Trimmed messages that were read from the cache instead.",
+        "Trimmed messages that were read from the node's cache of 16 MiB instead of Postgres.",
         cold.cached_messages,
     )
-    yield by_cause(
+    yield by_label(
         "archive_cold_failures",
         "Failed reads of trimmed messages, by cause.",
         cold.failures,
+        "cause",
     )
 
 
@@ -439,15 +498,28 @@ def _compactor_metrics(compactors: Compactors, due: DueContexts) -> Iterator[Met
     counters = compactors.counters
     yield gauge(
         "compactions_due",
-        "Contexts whose window waits for a summary or a webhook.",
+        "Chats whose window waits for a summary or a webhook.",
         len(due),
     )
-    yield gauge("compactions_running", "Runs of compactors on this node.", counters.running)
-    yield counter("compactions_done", "Runs that shortened a window.", counters.done)
-    yield counter("compactions_seconds", "Total duration of all runs.", counters.seconds)
+    yield gauge(
+        "compactions_running",
+        "Summaries and calls of webhooks that this node is running.",
+        counters.running,
+    )
+    yield counter(
+        "compactions_done",
+        "Summaries and calls of webhooks that shortened a window.",
+        counters.done,
+    )
+    yield counter(
+        "compactions_seconds",
+        "Total duration of all summaries and calls of webhooks.",
+        counters.seconds,
+    )
     yield gauge(
         "compactor_endpoints_paused",
-        "Endpoints that are not called, because they kept failing.",
+        "Endpoints for summaries and webhooks that are paused because they kept failing."
+        " Each counts once for each affected tenant.",
         compactors.paused_count(),
     )
 
@@ -467,7 +539,7 @@ def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> I
         counts[keyring.label(key_id)].append(own)
     requests = CounterMetricFamily(
         "contextstore_key_requests",
-        "Requests of a key, including refused ones.",
+        "Requests with an API key, including those that were refused.",
         labels=["key"],
     )
     refused = CounterMetricFamily(
@@ -476,7 +548,7 @@ def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> I
         labels=["key", "limit"],
     )
     limits = GaugeMetricFamily(
-        "contextstore_key_storage_limit_bytes", "The storage limit of a key.", labels=["key"]
+        "contextstore_key_storage_limit_bytes", "The storage limit of an API key.", labels=["key"]
     )
     for label, key in keys.items():
         requests.add_metric([label], sum(one.requests for one in counts[label]))
@@ -486,7 +558,8 @@ def _key_metrics(keyring: KeyRing, rates: KeyRates, shards: ShardDirectory) -> I
             limits.add_metric([label], key.storage_bytes)
     used = GaugeMetricFamily(
         "contextstore_key_storage_bytes",
-        "Size of the contexts with a key's prefix in the shards that this node leads.",
+        "Size of the chats with an API key's prefix, in the shards that this node leads."
+        " Sum it over all nodes.",
         labels=["key"],
     )
     with suppress(StorageError):
@@ -517,17 +590,17 @@ def _embedding_metrics(embeddings: Embeddings | None) -> Iterator[Metric]:
     model."""
     counters = EmbeddingCounters() if embeddings is None else embeddings.indexer.counters
     queued = 0 if embeddings is None else embeddings.indexer.queued
-    yield gauge("embeddings_queued", "Contexts that wait for vectors.", queued)
+    yield gauge("embeddings_queued", "Chats that wait for embeddings.", queued)
     yield counter("embeddings_done", "Messages that the model embedded.", counters.messages)
     yield counter(
         "embeddings_fallbacks",
-        "Searches of a context that fell back to keywords only.",
+        "Searches of a chat that fell back to keywords only.",
         counters.fallbacks,
     )
 
 
-def by_cause(name: str, meaning: str, counts: Mapping[str, int], label: str = "cause") -> Metric:
+def by_label(name: str, meaning: str, counts: Mapping[str, int], label: str) -> Metric:
     family = CounterMetricFamily(f"contextstore_{name}", meaning, labels=[label])
-    for cause, count in sorted(counts.items()):
-        family.add_metric([cause], count)
+    for value, count in sorted(counts.items()):
+        family.add_metric([value], count)
     return family

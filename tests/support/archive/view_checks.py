@@ -84,7 +84,7 @@ async def assert_answers_agree(api: Api, dsn: str, context_id: str) -> None:
 def _is_hosted(part: dict[str, Any]) -> bool:
     kind = part["type"]
     is_call = kind != "tool_call" and kind.endswith(("_call", "_tool_use"))
-    return is_call or part.get("item") == "mcp_approval_request"
+    return is_call or kind in ("gemini", "bedrock") or part.get("item") == "mcp_approval_request"
 
 
 def _pieces(message: dict[str, Any]) -> list[Any]:

@@ -4,7 +4,7 @@ Log with the standard library, and pass an event name and any other fields in `e
 
     logger.warning("lost the connection to node %d", node, extra={"event": "peer_lost", "shard": 3})
 
-docs/operating/monitoring.md lists the event names. Never log the contents of messages, or keys.
+docs/reference/log-events.md lists the event names. Never log the contents of messages, or keys.
 """
 
 import logging

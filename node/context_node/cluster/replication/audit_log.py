@@ -49,7 +49,8 @@ def erasure_counts() -> Metric:
     leader counts a deletion, so summing over all nodes gives the cluster's total."""
     counts = CounterMetricFamily(
         "contextstore_erasures",
-        "Purged contexts and erased messages. The cause `retention` counts expired contexts.",
+        "Purged chats and erased messages. The cause `retention` counts expired chats. Sum"
+        " it over all nodes.",
         labels=["action", "cause"],
     )
     for labels, count in sorted(_ERASURES.items()):

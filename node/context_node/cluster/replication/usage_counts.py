@@ -34,16 +34,17 @@ def count_charge(charge: Charge) -> None:
 def usage_metrics(key_label: Callable[[str], str]) -> Iterator[Metric]:
     """Yield the Prometheus counters of LLM calls and tokens. `key_label` turns an API key's id into
     the value of the metrics' `key` label."""
-    names = ["model", "key", "purpose"]
     calls = CounterMetricFamily(
         "contextstore_model_calls",
-        "Calls of models whose usage was reported, for an answer or for a policy's summary.",
-        labels=names,
+        "Calls of models whose usage was reported, for an answer or for a policy's summary."
+        " Beyond 200 combinations of labels, the model and the API key are `other`.",
+        labels=["model", "key", "purpose"],
     )
     tokens = CounterMetricFamily(
         "contextstore_model_tokens",
-        "Their tokens: input, the cached part of it, output, and what the windows have left out.",
-        labels=[*names, "kind"],
+        "Tokens of the calls of models. The kind is `input`, `cached` (a part of the"
+        " input), `output`, or `left_out` for what the windows have left out.",
+        labels=["model", "key", "purpose", "kind"],
     )
     sums = defaultdict[tuple[str, str, str], Counter[str]](Counter)
     for (model, key_id, purpose), counts in _COUNTS.items():

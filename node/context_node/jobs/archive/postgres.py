@@ -22,7 +22,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node import __version__
-from context_node.jobs.archive import accounts, owners, refills, views
+from context_node.jobs.archive import accounts, owners, refills, view_comments, views
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import (
@@ -290,7 +290,7 @@ class Postgres:
             ]
             await connection.executemany(self._sql(sql.PUT_META), meta)
         if steps := views.STEPS[int(held.get("view_steps", 0)) :]:
-            await connection.execute(self._sql("".join(steps)))
+            await connection.execute(self._sql("".join([*steps, *view_comments.statements()])))
             await connection.execute(self._sql(sql.PUT_META), "view_steps", str(len(views.STEPS)))
         return archive_id
 

@@ -1,5 +1,5 @@
-"""The SQL views that analysts query in the Postgres archive, with their supporting tables. See
-`docs/operating/archive.md`.
+"""The SQL views that analysts query in the Postgres archive, with their supporting tables.
+`view_comments.py` describes each view and column.
 
 Users' reports depend on the views. A release may append a column, but must never remove or rename
 one.
@@ -370,6 +370,54 @@ _RATINGS: Final = (
 """
 )
 
+# Gemini and Bedrock have parts of their own for the tools that they run themselves. This gives them
+# the shapes of OpenAI's and Anthropic's hosted tools, and leaves each part at its position.
+_COMMON_PARTS: Final = """
+    CASE WHEN body->'parts' @> ANY (
+        ARRAY['[{{"type": "gemini"}}]', '[{{"type": "bedrock"}}]']::jsonb[]
+    ) THEN (
+        SELECT jsonb_agg(CASE
+            WHEN own->>'type' NOT IN ('gemini', 'bedrock') THEN own
+            -- Gemini's code may have no id. Its result is the next part.
+            WHEN code IS NOT NULL THEN jsonb_strip_nulls(jsonb_build_object(
+                'type', 'code_execution_call', 'id', code->'id', 'input', code,
+                'output', ran->'output',
+                'status', CASE ran->>'outcome' = 'OUTCOME_OK'
+                    WHEN true THEN 'completed' WHEN false THEN 'failed' END
+            ))
+            WHEN call IS NOT NULL THEN jsonb_build_object(
+                'type', 'server_tool_use', 'id', call->'id', 'input', call->'args',
+                'name', coalesce(call->'toolType', call->'tool_type')
+            )
+            WHEN response IS NOT NULL THEN jsonb_build_object(
+                'type', 'server_tool_result', 'id', response->'id', 'output', response->'response'
+            )
+            WHEN own ? 'toolUse' THEN jsonb_build_object(
+                'type', 'server_tool_use', 'id', own->'toolUse'->'toolUseId',
+                'name', own->'toolUse'->'name', 'input', own->'toolUse'->'input'
+            )
+            WHEN own ? 'toolResult' THEN jsonb_build_object(
+                'type', 'server_tool_result', 'id', own->'toolResult'->'toolUseId',
+                'status', own->'toolResult'->'status', 'output', own->'toolResult'->'content'
+            )
+            ELSE own
+        END ORDER BY number)
+        FROM jsonb_array_elements(body->'parts') WITH ORDINALITY AS stored(own, number),
+            LATERAL (SELECT body->'parts'->(number::integer) AS later) AS next_part,
+            -- Gemini's API and its Python SDK spell the fields differently.
+            LATERAL (
+                SELECT
+                    coalesce(own->'executableCode', own->'executable_code') AS code,
+                    coalesce(later->'codeExecutionResult', later->'code_execution_result') AS ran,
+                    coalesce(own->'toolCall', own->'tool_call') AS call,
+                    coalesce(own->'toolResponse', own->'tool_response') AS response
+            ) AS gemini
+    ) ELSE body->'parts' END
+"""
+_HOSTED_TOOLS: Final = _TOOL_PARTS.replace("CREATE", "CREATE OR REPLACE").replace(
+    "jsonb_array_elements(body->'parts')", f"jsonb_array_elements({_COMMON_PARTS})"
+)
+
 STEPS: Final = (
     _TABLES,
     _MESSAGE_BODIES,
@@ -384,6 +432,7 @@ STEPS: Final = (
     accounts.SCHEMA,
     _TITLES,
     _RATINGS,
+    _HOSTED_TOOLS,
 )
 """The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
 number already run is stored as `view_steps` in the `meta` table."""

@@ -264,7 +264,8 @@ class LiveAnswers:
         shard's leader counts an answer."""
         self.first_words = Histogram(
             "contextstore_first_word_seconds",
-            "Time from the start of a turn to its model's first text or tool call.",
+            "Time from the start of a turn to its model's first text or tool call. It leaves"
+            " out a turn without output, and one whose leader changes before that.",
             buckets=FIRST_WORD_BUCKETS_S,
             registry=None,
         )
