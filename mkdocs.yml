@@ -56,7 +56,7 @@ nav:
       - Search and memory: using/memory.md
   - HTTP:
       - Overview: api/index.md
-      - Contexts and branches: api/contexts.md
+      - Chats and branches: api/contexts.md
       - Messages and files: api/messages.md
       - Turns: api/turns.md
       - Lists of chats: api/chat-lists.md
