@@ -68,4 +68,5 @@ const tree = await openapiTS(
   { emptyObjectsUnknown: true, rootTypes: true, rootTypesNoSchemaPrefix: true },
 );
 process.stdout.write(`/** Types of the HTTP API. scripts/types.mjs makes this file. */\n\n`);
-process.stdout.write(astToString(tree));
+// The generator indents a description's later lines, which Markdown would show as a block of code.
+process.stdout.write(astToString(tree).replaceAll(/^( *\*) {5}/gm, "$1 "));

@@ -101,8 +101,8 @@ export interface components {
         /**
          * RecallResponse
          * @description Lists the older messages that the store found and quoted in the window to help answer a new
-         *     user message. `tokens` is the size of the quotes. If nothing was quoted, `skipped` says why.
-         *     Returned only to API keys with the scope `read`.
+         * user message. `tokens` is the size of the quotes. If nothing was quoted, `skipped` says why.
+         * Returned only to API keys with the scope `read`.
          */
         RecallResponse: {
             seqs: number[];
@@ -133,11 +133,11 @@ export interface components {
         /**
          * FormattedWindow
          * @description The window, converted to the request arguments of an LLM provider's SDK, plus details such as
-         *     its token count.
+         * its token count.
          *
-         *     Check two fields before sending it to the model. `waits_for` lists the tool calls that still
-         *     need a result, and should be empty. `ends_with` is the role of the last message, and should not
-         *     be `assistant`.
+         * Check two fields before sending it to the model. `waits_for` lists the tool calls that still
+         * need a result, and should be empty. `ends_with` is the role of the last message, and should not
+         * be `assistant`.
          */
         FormattedWindow: {
             /** @description Version of the window. */
@@ -225,7 +225,7 @@ export interface components {
         /**
          * Segment
          * @description A range of messages, and how the window represents them: as themselves (`live`), by a
-         *     `summary`, or not at all (`gap`).
+         * `summary`, or not at all (`gap`).
          */
         Segment: {
             /** @enum {string} */
@@ -248,14 +248,14 @@ export interface components {
          * Explained
          * @description Explains why a range of messages is in the window, or missing from it.
          *
-         *     - `state`: what happened to the messages.
-         *     - `version`: the window version in which it happened.
-         *     - `reason`: the limit or request that caused it.
-         *     - `question_seq`: the user message for which recall brought them back.
-         *     - `identifiers`: values, such as ids and URLs, that the window kept when the messages
-         *       were dropped or shortened.
-         *     - `notes`: sentences that the window kept from them.
-         *     - `saved_tokens`: the tokens saved by compressing them.
+         * - `state`: what happened to the messages.
+         * - `version`: the window version in which it happened.
+         * - `reason`: the limit or request that caused it.
+         * - `question_seq`: the user message for which recall brought them back.
+         * - `identifiers`: values, such as ids and URLs, that the window kept when the messages
+         *   were dropped or shortened.
+         * - `notes`: sentences that the window kept from them.
+         * - `saved_tokens`: the tokens saved by compressing them.
          */
         Explained: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -293,13 +293,13 @@ export interface components {
         /**
          * Omission
          * @description Describes content that was left out of the window or changed, such as a file that the
-         *     requested format does not support.
+         * requested format does not support.
          *
-         *     If the content is in a message, `seq` identifies the message. `part` is the index of the content
-         *     block, or null for the whole message.
+         * If the content is in a message, `seq` identifies the message. `part` is the index of the content
+         * block, or null for the whole message.
          *
-         *     If it is in the context's `instructions` or `tools`, `setting` says which of the two, and `part`
-         *     is its index there.
+         * If it is in the context's `instructions` or `tools`, `setting` says which of the two, and `part`
+         * is its index there.
          */
         Omission: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -318,7 +318,7 @@ export interface components {
         /**
          * WaitingCall
          * @description A tool call that waits for its result. Append the result as
-         *     `{"role": "tool", "tool_call_id": id, "content": …}`.
+         * `{"role": "tool", "tool_call_id": id, "content": …}`.
          */
         WaitingCall: {
             id: string;
@@ -328,8 +328,8 @@ export interface components {
         /**
          * WindowResponse
          * @description The window, the input for the model, in the store's own message format. `over_budget` is true
-         *     if even the messages that cannot be dropped, such as pinned ones, exceed the token budget.
-         *     `instructions` and `tools` are returned exactly as the app set them.
+         * if even the messages that cannot be dropped, such as pinned ones, exceed the token budget.
+         * `instructions` and `tools` are returned exactly as the app set them.
          */
         WindowResponse: {
             /** @description Version of the window. */
@@ -398,12 +398,12 @@ export interface components {
          * WindowItem
          * @description A message in the window.
          *
-         *     It is usually a message from the chat's history. Otherwise its `seq` is null, and it is one of
-         *     these:
+         * It is usually a message from the chat's history. Otherwise its `seq` is null, and it is one of
+         * these:
          *
-         *     - A summary of older messages, whose seqs are given in `covers`.
-         *     - A placeholder for a missing tool result.
-         *     - Earlier messages quoted by recall, marked by `metadata.recalled`.
+         * - A summary of older messages, whose seqs are given in `covers`.
+         * - A placeholder for a missing tool result.
+         * - Earlier messages quoted by recall, marked by `metadata.recalled`.
          */
         WindowItem: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -442,7 +442,7 @@ export interface components {
         /**
          * Part
          * @description One piece of a message's content, such as a text, a file or a tool call. Its other fields
-         *     depend on its `type`.
+         * depend on its `type`.
          */
         Part: {
             type: string;
@@ -452,7 +452,7 @@ export interface components {
         /**
          * MessageUsage
          * @description The provider's token counts for the call that produced this message. `input_tokens` includes
-         *     cached tokens, and `output_tokens` includes reasoning.
+         * cached tokens, and `output_tokens` includes reasoning.
          */
         MessageUsage: {
             input_tokens: number;
@@ -465,7 +465,7 @@ export interface components {
         /**
          * StepOf
          * @description Names the answer that a turn has written a message for. It outlives the message's erasure,
-         *     and no change of the metadata reaches it.
+         * and no change of the metadata reaches it.
          */
         StepOf: {
             /** @description The id of the first user message that the answer replies to. */
@@ -505,11 +505,11 @@ export interface components {
         /**
          * AuditEventResponse
          * @description An entry in the audit trail, which records an erasure or an administrative call. `outcome` is
-         *     `ok` or an error code.
+         * `ok` or an error code.
          *
-         *     `subject` is a hash of the affected context's id, so that the trail does not reveal the id
-         *     itself. If a filter selected many contexts, the filter is hashed instead. The hash is the first
-         *     half of a SHA-256 digest.
+         * `subject` is a hash of the affected context's id, so that the trail does not reveal the id
+         * itself. If a filter selected many contexts, the filter is hashed instead. The hash is the first
+         * half of a SHA-256 digest.
          */
         AuditEventResponse: {
             /**
@@ -606,11 +606,11 @@ export interface components {
         /**
          * ContextResponse
          * @description A context's current settings, counters and timestamps. The settings include any overrides
-         *     that were sent with an append or a read. `instructions` and `tools` are returned only when you
-         *     get, put or create a single context.
+         * that were sent with an append or a read. `instructions` and `tools` are returned only when you
+         * get, put or create a single context.
          *
-         *     An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
-         *     are absent, `metadata` is empty, and `preview` and `title` are null.
+         * An API key without the scope `read` sees no content: `instructions`, `tools` and `ancestry`
+         * are absent, `metadata` is empty, and `preview` and `title` are null.
          */
         ContextResponse: {
             id: string;
@@ -737,19 +737,19 @@ export interface components {
         /**
          * Recall
          * @description Settings for recall, which reminds the model of messages that have left the window. The store
-         *     searches them for matches to each new user message, and adds the best ones to the window just
-         *     before it.
+         * searches them for matches to each new user message, and adds the best ones to the window just
+         * before it.
          *
-         *     - `when`: `always`, `asked` (only for an append with `recall=true`), or the default
-         *       `auto` (only if there is a good match).
-         *     - `tokens`: the maximum size of the added text. The default depends on the token budget.
-         *     - `ratio`: a match is good if it scores more than `ratio` times the best match already
-         *       in the window. The default is 1.5, or 1 for budgets of 8,000 tokens and more.
-         *     - `scope`: a metadata field that groups chats, so that they search each other too.
+         * - `when`: `always`, `asked` (only for an append with `recall=true`), or the default
+         *   `auto` (only if there is a good match).
+         * - `tokens`: the maximum size of the added text. The default depends on the token budget.
+         * - `ratio`: a match is good if it scores more than `ratio` times the best match already
+         *   in the window. The default is 1.5, or 1 for budgets of 8,000 tokens and more.
+         * - `scope`: a metadata field that groups chats, so that they search each other too.
          *
-         *     For example, the scope `user` searches all chats of the same user. Any facts that have been
-         *     saved about that user are also added before a chat's first question. To exclude a chat, give it
-         *     the metadata `"memory": false`.
+         * For example, the scope `user` searches all chats of the same user. Any facts that have been
+         * saved about that user are also added before a chat's first question. To exclude a chat, give it
+         * the metadata `"memory": false`.
          */
         Recall: {
             when?: ("always" | "asked" | "auto") | null;
@@ -760,7 +760,7 @@ export interface components {
         /**
          * UsageSum
          * @description Total token usage, as reported by model providers. `input_tokens` includes cached tokens, and
-         *     `output_tokens` includes reasoning tokens.
+         * `output_tokens` includes reasoning tokens.
          */
         UsageSum: {
             input_tokens: number;
@@ -772,10 +772,10 @@ export interface components {
         /**
          * CompactionResponse
          * @description The status of the latest attempt to summarize a context's old messages with a model or a
-         *     webhook.
+         * webhook.
          *
-         *     A `running` attempt times out at `until`. `failures` counts the failures since the last success,
-         *     and `retry_at` is the earliest time of the next attempt.
+         * A `running` attempt times out at `until`. `failures` counts the failures since the last success,
+         * and `retry_at` is the earliest time of the next attempt.
          */
         CompactionResponse: {
             /** @enum {string} */
@@ -847,7 +847,7 @@ export interface components {
         /**
          * Ancestor
          * @description A context from which a fork has messages. `seq` is the last seq that the fork has inherited
-         *     from it.
+         * from it.
          */
         Ancestor: {
             id: string;
@@ -857,7 +857,7 @@ export interface components {
         /**
          * Closure
          * @description An ancestor whose deletion has made a public fork private. `revision` is the one that the
-         *     ancestor had then.
+         * ancestor had then.
          */
         Closure: {
             id: string;
@@ -914,12 +914,12 @@ export interface components {
          * ErasureResponse
          * @description The result of a request to erase a user's contexts.
          *
-         *     Large erasures take several requests. While `next_cursor` is not null, repeat the request with
-         *     that cursor. `complete` is true once everything has been erased.
+         * Large erasures take several requests. While `next_cursor` is not null, repeat the request with
+         * that cursor. `complete` is true once everything has been erased.
          *
-         *     A user's profile (the facts remembered about them) is kept if other contexts still use it. The
-         *     response then lists it in `kept_profiles`, and `complete` stays false. It also stays false if
-         *     the bucket of files may keep erased files, as it does with versioning.
+         * A user's profile (the facts remembered about them) is kept if other contexts still use it. The
+         * response then lists it in `kept_profiles`, and `complete` stays false. It also stays false if
+         * the bucket of files may keep erased files, as it does with versioning.
          */
         ErasureResponse: {
             request_id: string;
@@ -984,7 +984,7 @@ export interface components {
         /**
          * MessageMetadataResponse
          * @description A message's complete metadata after a change. It is empty if the API key lacks the scope
-         *     `read`.
+         * `read`.
          */
         MessageMetadataResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -1013,7 +1013,7 @@ export interface components {
         /**
          * Passage
          * @description A text that your app has found for one answer. Only that answer's model reads it. With a
-         *     `title` or a `url`, pages get it as a source, without its text.
+         * `title` or a `url`, pages get it as a source, without its text.
          */
         Passage: {
             text: string;
@@ -1029,7 +1029,7 @@ export interface components {
         /**
          * Profile
          * @description The facts that are remembered about a user across chats, oldest first. `context_id` names the
-         *     context in which they are stored.
+         * context in which they are stored.
          */
         Profile: {
             context_id: string;
@@ -1041,9 +1041,9 @@ export interface components {
          * ProfileEntry
          * @description A fact that is remembered about a user across chats.
          *
-         *     `sources` says where the fact was learned or corrected. Each source has a chat's id and the seq
-         *     of its newest message at the time. Erasing or purging that message, or any before it, also
-         *     erases the fact.
+         * `sources` says where the fact was learned or corrected. Each source has a chat's id and the seq
+         * of its newest message at the time. Erasing or purging that message, or any before it, also
+         * erases the fact.
          */
         ProfileEntry: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -1059,7 +1059,7 @@ export interface components {
         /**
          * Source
          * @description Identifies the message that a piece of text came from, such as an excerpt that recall has
-         *     added to a window.
+         * added to a window.
          */
         Source: {
             context_id: string;
@@ -1082,8 +1082,8 @@ export interface components {
         /**
          * PolicyPreviewResponse
          * @description Compares the windows that a conversation gets with its current settings (`before`) and with
-         *     proposed settings (`after`). `rewrites` and `stable_share` come from a replay of the messages
-         *     from `from_seq` on.
+         * proposed settings (`after`). `rewrites` and `stable_share` come from a replay of the messages
+         * from `from_seq` on.
          */
         PolicyPreviewResponse: {
             /** @description Position in the history: 1, 2, 3, … without gaps. */
@@ -1100,8 +1100,8 @@ export interface components {
          * PolicyTrialResponse
          * @description The result of trying out a policy on a conversation.
          *
-         *     `used_tokens` is the size of the window that the policy would produce. `leaves` lists the ranges
-         *     of messages that the policy would drop.
+         * `used_tokens` is the size of the window that the policy would produce. `leaves` lists the ranges
+         * of messages that the policy would drop.
          */
         PolicyTrialResponse: {
             used_tokens: number;
@@ -1130,7 +1130,7 @@ export interface components {
         /**
          * SettingChangeResponse
          * @description A setting of a context that a `PUT` would change, whether the context has it itself or from
-         *     a policy. A value is null if there is none.
+         * a policy. A value is null if there is none.
          */
         SettingChangeResponse: {
             name: string;
@@ -1145,7 +1145,7 @@ export interface components {
         /**
          * KeyResponse
          * @description An API key's permissions, limits and usage. The key can access only contexts whose ids start
-         *     with `prefix`, so an empty prefix allows all. A limit of null means unlimited.
+         * with `prefix`, so an empty prefix allows all. A limit of null means unlimited.
          */
         KeyResponse: {
             id: string;
@@ -1162,7 +1162,7 @@ export interface components {
         /**
          * KeyErrors
          * @description How many of an API key's requests were rejected for exceeding its rate limit or storage
-         *     limit. The counts cover the whole cluster, from the time when the responding node started.
+         * limit. The counts cover the whole cluster, from the time when the responding node started.
          */
         KeyErrors: {
             rate_limited: number;
@@ -1171,8 +1171,8 @@ export interface components {
         /**
          * KeyUsage
          * @description The amount of data in all contexts that an API key can access, whichever key wrote it.
-         *     Deleted contexts count until they are permanently erased. `storage_bytes` is measured before
-         *     compression and replication.
+         * Deleted contexts count until they are permanently erased. `storage_bytes` is measured before
+         * compression and replication.
          */
         KeyUsage: {
             contexts: number;
@@ -1182,7 +1182,7 @@ export interface components {
         /**
          * SearchResponse
          * @description The results of a search, best match first. `complete` is false if some messages were not
-         *     searched, because there are too many contexts or the index is still being built.
+         * searched, because there are too many contexts or the index is still being built.
          */
         SearchResponse: {
             results: components["schemas"]["SearchResult"][];
@@ -1196,7 +1196,7 @@ export interface components {
         /**
          * SearchResult
          * @description One search result: a message that matches the query. `role`, `snippet` and `inserted_at` are
-         *     null if the message has moved to the archive and the archive is unavailable.
+         * null if the message has moved to the archive and the archive is unavailable.
          */
         SearchResult: {
             context_id: string;
@@ -1225,7 +1225,7 @@ export interface components {
         /**
          * ShardMap
          * @description Tells clients which node leads each shard, so that they can send requests straight to that
-         *     node. It reflects what one node knows, and may be out of date.
+         * node. It reflects what one node knows, and may be out of date.
          */
         ShardMap: {
             /** @description Number of shards. */
@@ -1236,7 +1236,7 @@ export interface components {
         /**
          * MappedNode
          * @description One node in the routing table that clients use to send each request straight to the right
-         *     node.
+         * node.
          */
         MappedNode: {
             name: string;
@@ -1250,7 +1250,7 @@ export interface components {
         /**
          * StopResponse
          * @description The result of a request to stop generating. `stopped` is the number of unfinished model
-         *     answers that were stopped.
+         * answers that were stopped.
          */
         StopResponse: {
             stopped: number;
@@ -1279,7 +1279,7 @@ export interface components {
         /**
          * TicketResponse
          * @description A short-lived token that opens a context's stream without an API key, for clients that cannot
-         *     set headers. Send it as `?ticket=`.
+         * set headers. Send it as `?ticket=`.
          */
         TicketResponse: {
             ticket: string;
@@ -1464,12 +1464,12 @@ export interface components {
          * UsageResponse
          * @description A report of the tokens used by model calls.
          *
-         *     - `total`: all calls together.
-         *     - `summaries`: only the calls that summarized chats.
-         *     - `days`: one row for each date, such as 2026-05-03, oldest first.
-         *     - `models`: the 100 models with the most input tokens.
-         *     - `keys`: the 100 API keys with the most input tokens. The row with an empty name counts the
-         *       calls that Context Store made itself.
+         * - `total`: all calls together.
+         * - `summaries`: only the calls that summarized chats.
+         * - `days`: one row for each date, such as 2026-05-03, oldest first.
+         * - `models`: the 100 models with the most input tokens.
+         * - `keys`: the 100 API keys with the most input tokens. The row with an empty name counts the
+         *   calls that Context Store made itself.
          */
         UsageResponse: {
             total: components["schemas"]["UsageRow"];
@@ -1481,8 +1481,8 @@ export interface components {
         /**
          * UsageRow
          * @description One row of a usage report: the token totals for the day, model or API key given in `name`.
-         *     The rows `total` and `summaries` cover the whole period. `left_out_tokens` is the amount of chat
-         *     history that windows left out, and that was therefore not sent to the model.
+         * The rows `total` and `summaries` cover the whole period. `left_out_tokens` is the amount of chat
+         * history that windows left out, and that was therefore not sent to the model.
          */
         UsageRow: {
             input_tokens: number;
@@ -1498,10 +1498,10 @@ export interface components {
          * RewriteResponse
          * @description The window's version after a compaction.
          *
-         *     - `repaired`: present if invalid Unicode in the request was replaced with U+FFFD.
-         *     - `discarded`: present if the window is unchanged, because the replacement may have been written
-         *       before a message in its range was erased. Read the window again, and send its version as
-         *       `if_version` with the new summary.
+         * - `repaired`: present if invalid Unicode in the request was replaced with U+FFFD.
+         * - `discarded`: present if the window is unchanged, because the replacement may have been written
+         *   before a message in its range was erased. Read the window again, and send its version as
+         *   `if_version` with the new summary.
          */
         RewriteResponse: {
             /** @description Version of the window. */
@@ -1512,7 +1512,7 @@ export interface components {
         /**
          * VersionResponse
          * @description The window's new version number after a change. `repaired` is present if invalid Unicode (a
-         *     lone surrogate) in the request was replaced with U+FFFD.
+         * lone surrogate) in the request was replaced with U+FFFD.
          */
         VersionResponse: {
             /** @description Version of the window. */
