@@ -153,6 +153,7 @@ def run_client(
         for id, each in by_id.items()
     ]
     recipes = blocks("docs/using/formats.md", "python", "Stream from any SDK")
+    recipes.append((ROOT / "examples/bedrock/stream.py").read_text("utf-8"))
     task = {"store_url": store_url, "models_url": models_url, "checkout": str(checkout)}
     # In 0.4, a stream of strings cannot end with the whole response, so that comes alone.
     more = {"jobs": jobs, "recipes": "\n".join(recipes), "returns_whole": checkout != ROOT}

@@ -1,7 +1,7 @@
 """Answers a question with each recording, through the real SDKs and Python's `respond`.
 
 `replay.py` runs this in the environment of the SDKs, and says what it reads and prints. Gemini and
-Bedrock stream by the manual's own code.
+Bedrock stream by the code of the manual and of `examples/`.
 """
 
 import json
@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
+from unittest import mock
 
 import anthropic
 import boto3
@@ -41,7 +42,8 @@ class Models:
                 config=Config(retries={"total_max_attempts": 1}),
             ),
         }
-        exec(recipes, self._manual)
+        with mock.patch("boto3.client", return_value=self._manual["bedrock"]):
+            exec(recipes, self._manual)
 
     def ask(self, format: str, window: Window[Any], is_streamed: bool) -> Any:
         request = {"model": "recorded", "stream": is_streamed, **window.request}

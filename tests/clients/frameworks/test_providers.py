@@ -7,6 +7,7 @@ commit ed857f50f1, 0xPlaygrounds/rig at b75850e89 or pydantic/pydantic-ai at 4fd
 
 import json
 import re
+import runpy
 import struct
 import threading
 import zlib
@@ -16,6 +17,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest import mock
 
 import anthropic
 import boto3
@@ -28,6 +30,7 @@ from contextstore import Answer, Context, Store, Window
 Json = dict[str, Any]
 
 MANUAL = Path(__file__).parents[3] / "docs/using/formats.md"
+BEDROCK_EXAMPLE = Path(__file__).parents[3] / "examples/bedrock/stream.py"
 LINK = "https://example.com/tides"
 
 # The SDKs warn when they dump another provider's values.
@@ -75,6 +78,9 @@ class Model:
         }
         if not is_streamed:
             return names["gemini"].models.generate_content(model="m", **window.request)
+        if self.format == "bedrock":
+            with mock.patch("boto3.client", return_value=names["bedrock"]):
+                return runpy.run_path(str(BEDROCK_EXAMPLE))["ask_bedrock"](window)
         section = MANUAL.read_text().split("## Stream from any SDK")[1]
         blocks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
         exec(next(each for each in blocks if f"def ask_{self.format}(" in each), names)
