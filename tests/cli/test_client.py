@@ -11,12 +11,14 @@ from context_node.cli.remote.client import connected, context_path, find_context
 from context_node.cli.remote.options import base_url
 from context_node.server.exits import CannotStart, WorkFailed
 
+LIVE = {"status": "live", "version": "0.0.0"}
+
 
 def find_after(response: web.Response) -> object:
     """The result of `find_context` at a node that gives this response."""
 
     async def handler(request: web.BaseRequest) -> web.Response:
-        return web.Response() if request.path == "/health/live" else response
+        return web.json_response(LIVE) if request.path == "/health/live" else response
 
     async def scenario() -> object:
         async with (
@@ -57,6 +59,8 @@ def test_a_download_begins_again_after_a_lost_connection() -> None:
     attempts = []
 
     async def handler(request: web.BaseRequest) -> web.StreamResponse:
+        if request.path == "/health/live":
+            return web.json_response(LIVE)
         response = web.StreamResponse()
         await response.prepare(request)
         await response.write(b"a\n")

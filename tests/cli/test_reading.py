@@ -165,6 +165,40 @@ def test_a_wrong_address_is_reported_at_once() -> None:
     assert malformed.returncode == 2 and b"is not the URL of a node" in malformed.stderr
 
 
+@pytest.mark.parametrize(
+    ("command", "body"),
+    [
+        ("list", b'{"status": "ok"}'),  # The gateway's health check says this.
+        ("list", b"[]"),
+        ("show chat", b"<html>"),
+        ("export --prefix a", b"{}"),
+        ("cluster cordon n1", b"{}"),
+    ],
+)
+def test_a_server_that_accepts_every_request_is_not_taken_for_a_node(
+    command: str, body: bytes
+) -> None:
+    class Other(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(body)
+
+        def do_PATCH(self) -> None:
+            self.do_GET()
+
+    with HTTPServer(("127.0.0.1", 0), Other) as server:
+        Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            url = f"http://127.0.0.1:{server.server_port}"
+            result = run_command(*command.split(), "--url", url)
+        finally:
+            server.shutdown()
+
+    assert result.returncode != 0 and b"not a Context Store node" in result.stderr
+
+
 def test_a_list_is_asked_for_again_after_a_lost_response_and_a_503() -> None:
     statuses = [200, None, 503, 200]  # The first is that of the health check.
 
@@ -173,7 +207,9 @@ def test_a_list_is_asked_for_again_after_a_lost_response_and_a_503() -> None:
             if status := statuses.pop(0):
                 self.send_response(status)
                 self.end_headers()
-                self.wfile.write(b'{"contexts": [], "next_cursor": null}')
+                is_check = self.path == "/health/live"
+                page = {"contexts": [], "next_cursor": None}
+                self.wfile.write(json.dumps({"status": "live"} if is_check else page).encode())
 
     with HTTPServer(("127.0.0.1", 0), Flaky) as server:
         Thread(target=server.serve_forever, args=[0.01]).start()

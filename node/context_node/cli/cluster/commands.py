@@ -68,6 +68,19 @@ def with_admin(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return connect
 
 
+def with_checked_admin(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """As `with_admin`, for a command that begins with a change. It reads no response, so it would
+    take the 200 of any server for a success."""
+
+    @with_admin
+    @wraps(command)
+    async def checked(admin: AdminClient, **arguments: Any) -> None:
+        await admin.get_self()
+        await command(admin, **arguments)
+
+    return checked
+
+
 @click.group("cluster")
 def cluster() -> None:
     """Show and change a cluster.
@@ -355,7 +368,7 @@ async def rebalance(admin: AdminClient, moves: int, quiet: bool) -> None:
 
 @cluster.command("drain")
 @click.argument("node", metavar="NODE")
-@with_admin
+@with_checked_admin
 @click.option("--no-wait", is_flag=True, help="Start the drain, but do not wait for its end.")
 async def drain(admin: AdminClient, node: str, no_wait: bool) -> None:
     """Move all replicas off a node and keep it empty, before you remove it. NODE is a name or
@@ -408,7 +421,7 @@ def replicas_on(number: int | None, view: ClusterView) -> int:
 
 @cluster.command("undrain")
 @click.argument("node", metavar="NODE")
-@with_admin
+@with_checked_admin
 async def undrain(admin: AdminClient, node: str) -> None:
     """Allow a drained node to receive replicas again.
 
@@ -423,7 +436,7 @@ async def undrain(admin: AdminClient, node: str) -> None:
 
 @cluster.command("cordon")
 @click.argument("node", metavar="NODE")
-@with_admin
+@with_checked_admin
 async def cordon(admin: AdminClient, node: str) -> None:
     """Stop giving a node new replicas and leaders. Its current replicas stay.
 
@@ -438,7 +451,7 @@ async def cordon(admin: AdminClient, node: str) -> None:
 
 @cluster.command("uncordon")
 @click.argument("node", metavar="NODE")
-@with_admin
+@with_checked_admin
 async def uncordon(admin: AdminClient, node: str) -> None:
     """Allow a cordoned node to receive replicas again.
 
@@ -453,7 +466,7 @@ async def uncordon(admin: AdminClient, node: str) -> None:
 
 @cluster.command("remove")
 @click.argument("node", metavar="NODE")
-@with_admin
+@with_checked_admin
 async def remove(admin: AdminClient, node: str) -> None:
     """Permanently remove a node from the cluster.
 
@@ -471,7 +484,7 @@ async def remove(admin: AdminClient, node: str) -> None:
 
 @cluster.command("replication")
 @click.argument("factor", type=click.IntRange(1, 9), metavar="FACTOR")
-@with_admin
+@with_checked_admin
 async def replication(admin: AdminClient, factor: int) -> None:
     """Set the number of replicas of every shard to FACTOR, an odd number.
 
@@ -520,7 +533,7 @@ async def finalize(admin: AdminClient) -> None:
 
 
 @cluster.command("replace")
-@with_admin
+@with_checked_admin
 @click.argument("cluster_id", metavar="ID")
 @click.option(
     "--force",

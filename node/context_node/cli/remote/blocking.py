@@ -95,7 +95,7 @@ def blocking_client(url: str, key: str | None) -> Iterator[BlockingClient]:
     live = client.send(Send("GET", f"{url}/health/live", {}, None))
     if isinstance(live, Lost):
         raise no_node(url, live.reason)
-    check_is_node(url, live.status)
+    check_is_node(url, live.status, live.body)
     try:
         yield client
     except ContextStoreError as error:

@@ -8,6 +8,7 @@ CPU time. That matters for the many requests of an import or a restore. Both are
 only when a client is opened, because `blocking` needs neither.
 """
 
+import json
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import wraps
@@ -158,13 +159,24 @@ def no_node(url: str, why: str) -> CannotStart:
     )
 
 
-def check_is_node(url: str, status: int) -> None:
-    """Raise `CannotStart` unless `status` is a node's response to `GET /health/live`."""
-    if status != 200:
-        raise CannotStart(
-            f"The server at {url} is not a Context Store node (GET /health/live returned"
-            f" {status}). Check --url."
-        )
+def check_is_node(url: str, status: int, body: bytes) -> None:
+    """Raise `CannotStart` unless this is a node's response to `GET /health/live`. The status alone
+    does not tell, because the gateway and many other servers respond with 200 too."""
+    if status == 200 and _says_live(body):
+        return
+    returned = "another response than a node's" if status == 200 else status
+    raise CannotStart(
+        f"The server at {url} is not a Context Store node (GET /health/live returned"
+        f" {returned}). Check --url."
+    )
+
+
+def _says_live(body: bytes) -> bool:
+    try:
+        health = json.loads(body)
+    except ValueError, RecursionError:
+        return False
+    return isinstance(health, dict) and health.get("status") == "live"
 
 
 async def _check_node(http: aiohttp.ClientSession, url: str) -> None:
@@ -175,6 +187,6 @@ async def _check_node(http: aiohttp.ClientSession, url: str) -> None:
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
     try:
         async with http.get(f"{url}/health/live", timeout=timeout, allow_redirects=False) as live:
-            check_is_node(url, live.status)
+            check_is_node(url, live.status, await live.read())
     except (aiohttp.ClientError, OSError) as error:
         raise no_node(url, str(error) or type(error).__name__) from error
