@@ -41,6 +41,19 @@ COMPLETED = {"type": "response.completed", "response": {"status": "completed", "
 WITH_MESSAGE = COMPLETED | {"response": {"status": "completed", "output": [{"type": "message"}]}}
 
 
+def delta(text: str, kind: str = "output_text") -> Json:
+    return {"type": f"response.{kind}.delta", "delta": text}
+
+
+def said(text: str) -> Json:
+    content = [{"type": "output_text", "text": text, "annotations": []}]
+    return {"type": "message", "role": "assistant", "content": content}
+
+
+def done(item: Json) -> Json:
+    return {"type": "response.output_item.done", "item": item}
+
+
 def collected(*stream: Any) -> Chunks:
     chunks = Chunks()
     for each in stream:
@@ -185,12 +198,35 @@ def test_strings_may_end_with_the_whole_response(whole: Json) -> None:
     assert collected("At", " noon.", whole).response() is whole
 
 
+SEARCH, FUNCTION = {"type": "web_search_call"}, {"type": "function_call"}
+
+
+@pytest.mark.parametrize(
+    ("items", "output"),
+    [
+        ([], [said("At noon.")]),
+        ([{"type": "message", "id": "m", "content": []}], [{**said("At noon."), "id": "m"}]),
+        ([SEARCH, FUNCTION], [SEARCH, said("At noon."), FUNCTION]),
+    ],
+)
+def test_text_that_only_deltas_have_is_in_the_response(
+    items: list[Json], output: list[Json]
+) -> None:
+    chunks = collected(delta("At"), delta(" noon."), *map(done, items), COMPLETED)
+    assert chunks.response()["output"] == output
+
+
+def test_a_refusal_that_only_deltas_have_stays_one() -> None:
+    (message,) = collected(delta("No.", "refusal"), COMPLETED).response()["output"]
+    assert message["content"] == [{"type": "refusal", "refusal": "No."}]
+
+
 @pytest.mark.parametrize(
     ("stream", "why"),
     [
         (["At", " noon.", gemini(" noon.")], "lacks text"),
         (["At", chunk(content=" noon."), END], "lacks text"),
-        ([{"type": "response.output_text.delta", "delta": "At"}, COMPLETED], "lacks text"),
+        ([delta("At noon."), done(said("At")), COMPLETED], "lacks text"),
         ([item("added", "function_call"), COMPLETED], "lacks a function_call"),
         ([item("added", "custom_tool_call"), COMPLETED], "lacks a custom_tool_call"),
         ([item("done", "reasoning"), WITH_MESSAGE], "lacks a reasoning"),

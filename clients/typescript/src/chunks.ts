@@ -16,6 +16,8 @@ type JsonObject = Record<string, any>;
 /** Fields that some servers repeat in each chunk. The others are pieces of a text. */
 const NAMES = ["role", "type", "id", "name", "format", "index"];
 
+const APP_CALLS = ["function_call", "custom_tool_call"];
+
 /** Collects one streamed response. Pass each chunk to `add`, and then call `response`. */
 export class Chunks {
   private text = "";
@@ -31,6 +33,8 @@ export class Chunks {
   private readonly begun: JsonObject[] = [];
   /** The reasoning in its deltas. */
   private reasoning = "";
+  /** Whether it has streamed its text as a refusal. */
+  private isRefusal = false;
   private whole: JsonObject | undefined;
 
   /** Take a chunk, and return the text that it adds for the user. */
@@ -86,6 +90,7 @@ export class Chunks {
     switch (event.type) {
       case "response.output_text.delta":
       case "response.refusal.delta":
+        this.isRefusal = event.type === "response.refusal.delta";
         return event.delta;
       case "response.reasoning_text.delta":
       case "response.reasoning_summary_text.delta":
@@ -114,7 +119,8 @@ export class Chunks {
     if (lacking && response.status === "completed") {
       throw new BrokenStream(`The whole response lacks a ${lacking} that was streamed.`);
     }
-    return { ...response, object: "response", output: withReasoning(output, this.reasoning) };
+    const said = withText(output, this.text, this.isRefusal);
+    return { ...response, object: "response", output: withReasoning(said, this.reasoning) };
   }
 
   private wholeCompletion(): JsonObject | undefined {
@@ -148,6 +154,24 @@ function lackingType(output: JsonObject[], streamed: JsonObject[]): string | und
   const types = new Set<string>(streamed.map((item) => item?.type));
   types.delete("message"); // A server may join messages, so only their text is checked.
   return [...types].find((type) => count(output, type) < count(streamed, type));
+}
+
+/**
+ * Return the items of the Responses API with the text that only their deltas have had. Some proxies
+ * and local servers repeat it neither in its finished item nor in their last event.
+ */
+function withText(items: JsonObject[], text: string, isRefusal: boolean): JsonObject[] {
+  const messages = items.filter((item) => item?.type === "message");
+  if (!text.trim() || textIn(messages)) return items;
+  const part = isRefusal
+    ? { type: "refusal", refusal: text }
+    : { type: "output_text", text, annotations: [] };
+  const said = { type: "message", role: "assistant", content: [part] };
+  if (messages.length)
+    return items.map((item) => (item === messages[0] ? { ...item, ...said } : item));
+  // A model speaks before the calls that the app has to run.
+  const call = items.findIndex((item) => APP_CALLS.includes(item?.type));
+  return call < 0 ? [...items, said] : [...items.slice(0, call), said, ...items.slice(call)];
 }
 
 /** Return the items of the Responses API with the reasoning that only their deltas have had. */

@@ -173,7 +173,23 @@ test("the items of Responses count if its last event does not repeat them", asyn
   ];
 
   assert.equal((await read("responses", events)).turn.answer, "Noon.");
-  await assert.rejects(read("responses", events.toSpliced(1, 1)), /lacks text/);
+  await assert.rejects(read("responses", [events[0], ...events]), /lacks text/);
+});
+
+test("text that only deltas have is stored", async () => {
+  const deltas = ["No", "on."].map((delta) => ({ type: "response.output_text.delta", delta }));
+  const last = { type: "response.completed", response: { status: "completed", output: [] } };
+  const empty = { type: "message", id: "msg_1", role: "assistant", content: [] };
+  const call = { type: "function_call", call_id: "c", name: "tide", arguments: "{}" };
+  const partsAfter = async (items) => {
+    const done = items.map((item) => ({ type: "response.output_item.done", item }));
+    const { turn } = await read("responses", [...deltas, ...done, last]);
+    return turn.messages.flatMap(({ parts }) => parts).map((part) => part.text ?? part.type);
+  };
+
+  assert.deepEqual(await partsAfter([]), ["Noon."]);
+  assert.deepEqual(await partsAfter([empty]), ["Noon."]);
+  assert.deepEqual(await partsAfter([call]), ["Noon.", "tool_call"]);
 });
 
 test("reasoning that only deltas have is stored", async () => {

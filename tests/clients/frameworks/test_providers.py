@@ -279,6 +279,15 @@ def test_an_empty_last_event_takes_the_items_before_it(model: Model) -> None:
     assert (answer.text, answer.ending, model.ran) == ("Noon.", "completed", [("tide", {})])
 
 
+def test_text_that_only_deltas_have_is_stored(model: Model) -> None:
+    deltas = [{"type": "response.output_text.delta", "delta": text} for text in ("No", "on", ".")]
+    last = {"type": "response.completed", "response": response()}
+
+    answer = model.answer("openai-responses", [*deltas, last])
+
+    assert (answer.text, answer.ending) == ("Noon.", "completed")
+
+
 @pytest.mark.parametrize("items", [[], [{"type": "reasoning", "id": "rs_1", "summary": []}]])
 def test_reasoning_that_only_deltas_have_is_stored(model: Model, items: list[Json]) -> None:
     thinking = {"type": "response.reasoning_text.delta", "delta": "The moon is full."}

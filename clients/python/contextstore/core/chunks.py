@@ -12,6 +12,7 @@ import json
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import takewhile
 from typing import Any
 
 from contextstore.core.endings import reasons_in
@@ -28,6 +29,7 @@ _ANTHROPIC_TEXTS = {
     "thinking_delta": "thinking",
     "compaction_delta": "content",
 }
+_APP_CALLS = "function_call", "custom_tool_call"
 _OF_RESPONSES = "choices", "candidates", "output"
 _OF_MESSAGES = "role", "response_metadata"
 """A whole response has one of the first fields, and a whole message one of these."""
@@ -66,6 +68,8 @@ class Chunks:
         """Its calls of functions so far, by their index in the output."""
         self._begun: Counter[str] = Counter()
         """How many items of each type that API has announced."""
+        self._is_refusal = False
+        """Whether that API has streamed its text as a refusal."""
         self._created: Any = None
         """Its response as the first event has it."""
         self._whole: Any = None
@@ -232,6 +236,7 @@ class Chunks:
             case "created":
                 self._created = _field(event, "response")
             case "output_text.delta" | "refusal.delta":
+                self._is_refusal = kind == "response.refusal.delta"
                 return str(_field(event, "delta"))
             case "reasoning_text.delta" | "reasoning_summary_text.delta":
                 self.reasoning += _field(event, "delta")
@@ -260,6 +265,7 @@ class Chunks:
         del lacking["message"]  # A server may join messages, so only their text is checked.
         if lacking and response["status"] == "completed":
             raise BrokenStream(f"The whole response lacks a {min(lacking)} that was streamed.")
+        output = _with_text(output, "".join(self._texts), self._is_refusal)
         output = _with_reasoning(output, self.reasoning)
         return {**response, "object": "response", "output": output}
 
@@ -340,6 +346,22 @@ def _has_any(chunk: Any, names: Iterable[str]) -> bool:
 
 def _types(items: list[JsonObject]) -> Counter[str]:
     return Counter(_field(item, "type") for item in items)
+
+
+def _with_text(items: list[JsonObject], streamed: str, is_refusal: bool) -> list[JsonObject]:
+    """Return the items of the Responses API with the text that only their deltas have had. Some
+    proxies and local servers repeat it neither in its finished item nor in their last event."""
+    messages = [item for item in items if _field(item, "type") == "message"]
+    if not streamed.strip() or any(texts_in(messages, "text", "content", "refusal")):
+        return items
+    text = {"type": "output_text", "text": streamed, "annotations": []}
+    part = {"type": "refusal", "refusal": streamed} if is_refusal else text
+    said = {"type": "message", "role": "assistant", "content": [part]}
+    if messages:
+        return [item | said if item is messages[0] else item for item in items]
+    # A model speaks before the calls that the app has to run.
+    before = [*takewhile(lambda item: _field(item, "type") not in _APP_CALLS, items)]
+    return [*before, said, *items[len(before) :]]
 
 
 def _with_reasoning(items: list[JsonObject], streamed: str) -> list[JsonObject]:
