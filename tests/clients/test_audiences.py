@@ -189,3 +189,25 @@ def test_the_preview_follows_a_switch_between_edits_of_the_first_question(chat: 
         previews.append(chat.info().preview)
 
     assert previews == ["Rome?", "Oslo?", "Rome?"]
+
+
+@pytest.mark.parametrize("has_turn", [True, False])
+def test_a_member_reads_why_an_answer_was_withdrawn_as_its_owner_does(
+    store: Store, chat: Context, own: Context, has_turn: bool
+) -> None:
+    own.add_member("bob")
+    own.update(metadata={"visibility": "public"})
+    member, visitor = (store.open_chat(chat.id, user, "read") for user in ("bob", None))
+    if has_turn:
+        say(member, asked("Hi"), "walrus")
+    else:
+        chat.append(asked("Hi"), {"role": "assistant", "content": "walrus", "metadata": {"a": 1}})
+
+    chat.withdraw(2, "Not safe.")
+
+    answer = read_page(member)["messages"][-1]
+    assert (answer["metadata"].get("error"), answer["parts"]) == ("Not safe.", [])
+    assert answer == read_page(own)["messages"][-1]
+    assert answer == read_page(member, "tree")["messages"][-1]["message"]
+    assert "walrus" not in str([read_page(member), member.page().messages])
+    assert "Not safe." not in str(read_page(visitor))

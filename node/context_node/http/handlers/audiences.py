@@ -78,10 +78,14 @@ def message_for(reader: Reader, body: bytes) -> bytes | None:
     return None if shown is None else encode_json(shown)
 
 
-def page_for(reader: Reader, page: Page, keeps_places: bool = False) -> Page:
-    """Return a page as this reader sees it."""
-    if keeps_places or reader.role == "visitor":
-        messages = [message_for(reader, body) or tombstone(body) for body in page.messages]
+def page_for(reader: Reader, page: Page, for_ui: bool = False) -> Page:
+    """Return a page as this reader sees it. With `for_ui`, the node makes UI messages of it, so
+    each message keeps its place, and a withdrawn answer its reason."""
+    if for_ui or reader.role == "visitor":
+        messages = [
+            message_for(reader, body) or _withdrawal_for(reader, body) or tombstone(body)
+            for body in page.messages
+        ]
     else:
         messages = [shown for body in page.messages if (shown := message_for(reader, body))]
     return replace(
@@ -157,16 +161,25 @@ class AnswerEvents(ReaderEvents):
 
     def filter(self, reader: Reader, frame: Frame) -> Frame | None:
         shown = super().filter(reader, frame)
-        is_whole = frame.event in ("message", "metadata")
-        if not is_whole or reader.role == "visitor" or WITHDRAWN.encode() not in frame.data:
-            return shown
-        data = msgspec.json.decode(frame.data)
-        role, metadata = data.get("role", ""), data["metadata"]
-        is_withdrawn = role != "user" and type(metadata.get(WITHDRAWN)) is str
-        if not is_withdrawn or audience_of(role, metadata) not in ("both", "page"):
-            return shown
-        marks = {name: value for name, value in metadata.items() if name in MARKS}
-        return replace(frame, data=encode_json(data | {"parts": [], "metadata": marks}))
+        if frame.event in ("message", "metadata") and (
+            marks := _withdrawal_for(reader, frame.data)
+        ):
+            return replace(frame, data=marks)
+        return shown
+
+
+def _withdrawal_for(reader: Reader, json: bytes) -> bytes | None:
+    """Return a withdrawn answer's message with only its marks, from which the node takes the reason
+    for a page. None for any other message, and for a visitor. No reader may get this as it is."""
+    if reader.role == "visitor" or WITHDRAWN.encode() not in json:
+        return None
+    data = msgspec.json.decode(json)
+    role, metadata = data.get("role", ""), data["metadata"]
+    is_withdrawn = role != "user" and type(metadata.get(WITHDRAWN)) is str
+    if not is_withdrawn or audience_of(role, metadata) not in ("both", "page"):
+        return None
+    marks = {name: value for name, value in metadata.items() if name in MARKS}
+    return encode_json(data | {"parts": [], "metadata": marks})
 
 
 def _is_plain(reader: Reader, json: bytes) -> bool:

@@ -75,7 +75,7 @@ def viewer_of(call: Call, query: UiQuery) -> Viewer:
     """Call `find_chat` first. No page gets what its chat's owner would not."""
     if call.role in (None, "owner"):
         return Viewer(query.files)
-    return Viewer(query.files, partial(page_for, Reader(call.role, call.rater), keeps_places=True))
+    return Viewer(query.files, partial(page_for, Reader(call.role, call.rater), for_ui=True))
 
 
 def turn_of(view: ContextView | None) -> TurnView | None:

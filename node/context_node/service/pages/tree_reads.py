@@ -16,6 +16,7 @@ from context_node.service.pages.ui_messages import UiMessage, ui_message, with_c
 from context_node.service.reads.reads import Reads
 from context_node.state.api.errors import MessageNotFound, TooLarge
 from context_node.state.api.views import ContextView, TurnView
+from context_windows.messages.audience import WITHDRAWN
 
 TREE_BYTES_MAX, TREE_ROWS_MAX = 64 << 20, 50_000
 """No page could hold more than these stored messages."""
@@ -100,7 +101,8 @@ async def read_batch(
 def _without_content(row: Row) -> Row:
     parts = [{name: part[name] for name in _SHAPE if name in part} for part in row.parts]
     results = [replace(result, fields=_EMPTY, files=[]) for result in row.results]
-    return replace(row, metadata=_EMPTY, time="", parts=parts, results=results, texts=_EMPTY)
+    metadata = {WITHDRAWN: ""} if row.is_withdrawn else _EMPTY  # `grouped` goes by that too.
+    return replace(row, metadata=metadata, time="", parts=parts, results=results, texts=_EMPTY)
 
 
 def _outline(rows: Sequence[Row], head_seq: int, siblings: dict[int, list[int]]) -> Outline:
