@@ -18,6 +18,7 @@ import type {
 } from "./api.js";
 import type { ChatRow, OwnPatch } from "./chat-rows.js";
 import { download } from "./downloads.js";
+import { fitsPath } from "./context-ids.js";
 import { Conflict, type ContextStoreError, NotFound, WindowNotRead } from "./errors.js";
 import { newKey, read, type Received, type Request, type RequestOptions } from "./exchange.js";
 import { follow, FOLLOW_OPTIONS, type FollowOptions } from "./following.js";
@@ -203,9 +204,7 @@ export class Context {
     readonly id: string,
     settings: Settings,
   ) {
-    // In a URL, "." and ".." change the path even when escaped. An undefined id would put all users
-    // into one context.
-    if (typeof id !== "string" || ["", ".", ".."].includes(id)) {
+    if (!fitsPath(id)) {
       throw new TypeError(`The id of a context is a text such as "chat-42", not ${String(id)}.`);
     }
     this.path = `/v1/contexts/${encodeURIComponent(shared.prefix + id)}`;

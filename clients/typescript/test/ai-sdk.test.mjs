@@ -215,7 +215,7 @@ test("a page may send its last message alone, and get metadata", async () => {
   const metadata = { mood: "good", turn: "q1", ending: "completed" };
   assert.deepEqual((await stored(chat))[1].metadata, metadata);
   const nothing = /** @type {any} */ ({});
-  await assert.rejects(respond(chat, nothing, nothing), /what useChat sent/);
+  assert.equal((await respond(chat, nothing, nothing)).status, 400);
 });
 
 test("an answer can be resumed before its first word, and after none", async () => {

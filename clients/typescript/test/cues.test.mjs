@@ -66,7 +66,7 @@ test("a greeting is written once, and a repeat streams the same", async (context
 
 test("no page can post a cue, and a job hears of each refusal", async () => {
   const chat = await newChat();
-  await assert.rejects(respond(chat, { ...PILLS, cue: PILLS }, never), TypeError);
+  assert.equal((await respond(chat, { ...PILLS, cue: PILLS }, never)).status, 400);
   await assert.rejects(respond(chat, PILLS, never, { owner: "eve" }), { name: "NotFound" });
   const limits = [{ answers: 0, per: "day" }];
   await assert.rejects(respond(chat, PILLS, never, { limits }), { name: "LimitReached" });

@@ -205,8 +205,8 @@ test("a page gets a status for a refusal, and an app an exception", async () => 
     Conflict,
   );
   // Only the classes are the app's own requests.
-  await assert.rejects(status({ id: "m", role: "user", content: "Hi.", pinned: true }), TypeError);
-  await assert.rejects(status({ callId: "c1", approved: true }), TypeError);
+  assert.equal(await status({ id: "m", role: "user", content: "Hi.", pinned: true }), 400);
+  assert.equal(await status({ callId: "c1", approved: true }), 400);
   assert.deepEqual(await shown(chat), [["Pay."], ["Hello."]]);
 });
 

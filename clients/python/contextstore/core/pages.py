@@ -51,6 +51,9 @@ class Served(NamedTuple):
 NO_CHUNKS = b"data: [DONE]\n\n"
 """The stream of a greeting that has come too late."""
 
+_ID_CHARS_MAX = 256
+"""No node takes a longer id."""
+
 ASKING_AGAIN = "regenerate-message", "retry-message"
 """The triggers with which a page posts the message before an answer, if there is one."""
 
@@ -74,14 +77,28 @@ class ChatRequest:
     metadata: Mapping[str, Any] | None = None
     """The metadata to store with a question. What the page has posted as metadata is dropped."""
 
+    @property
+    def chat_id(self) -> str:
+        """The `id` that `useChat` has posted. Raises `InvalidRequest` if there is none."""
+        id = self._object.get("id")
+        # The node checks the characters, if the id fits into a URL.
+        if not (isinstance(id, str) and id.isascii() and 0 < len(id) <= _ID_CHARS_MAX):
+            raise _refusal("The request has no id of a chat.")
+        return id
+
+    @property
+    def _object(self) -> Mapping[str, Any]:
+        """A page may post any JSON."""
+        posted: object = self.body
+        return posted if isinstance(posted, Mapping) else {}
+
     def fields(self) -> JsonObject:
         """Return what the node needs of it. Raises `InvalidRequest`."""
-        posted: object = self.body
-        body = posted if isinstance(posted, Mapping) else {}
+        body = self._object
         messages = body.get("messages") if isinstance(body.get("messages"), list) else []
         message = body.get("message") or (messages[-1] if messages else None)
         if message is None and body.get("trigger") not in ASKING_AGAIN:
-            raise InvalidRequest("The request has no message.", code="invalid_request", status=400)
+            raise _refusal("The request has no message.")
         fields = {"trigger": body.get("trigger"), "message_id": body.get("messageId")}
         if self.branches and messages:
             fields["path"] = [
@@ -90,6 +107,10 @@ class ChatRequest:
         if self.metadata:
             fields["metadata"] = self.metadata
         return {**fields, "message": message, "server_tools": list(self.server_tools)}
+
+
+def _refusal(text: str) -> InvalidRequest:
+    return InvalidRequest(text, code="invalid_request", status=400)
 
 
 class Relay(Protocol):

@@ -81,8 +81,8 @@ function responseFor(error: ContextStoreError): Response | undefined {
   if (error instanceof LimitReached) return new Response(message, { status: 429 });
   if (details.field === "recovery") return undefined; // The app has given too much `data`.
   if (error instanceof TooLarge) return new Response(message, { status: 413 });
-  const isAboutMessage = details.sha256 || /^(request|message)\b/.test(details.field ?? "");
-  if (isAboutMessage) return new Response(message, { status: 400 });
+  const isAboutRequest = details.sha256 || /^(request|message|id)\b/.test(details.field ?? "");
+  if (isAboutRequest) return new Response(message, { status: 400 });
   // The message has the tenant's usage, which is not for its users.
   return status === 429 ? new Response("A limit of the app is reached.", { status }) : undefined;
 }

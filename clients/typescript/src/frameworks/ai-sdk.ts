@@ -145,7 +145,7 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  * waits, and one call of the model answers the waiting questions of one sender. A repeated request
  * gets the same answer. An edit or `regenerate` starts a branch.
  *
- * The response is 400 for a message that is neither a user's nor a stored answer, 409 for a
+ * The response is 400 unless the request has a user's message or a stored answer, 409 for a
  * question that is hidden or somebody else's, or whose id has other words already, 413 for one that
  * is too large, 429 if one of `limits` is used up, and 503 after `Store.close`.
  *
@@ -158,8 +158,8 @@ export interface ModelInput<TOOLS extends ToolSet = ToolSet> {
  *   the model's stream into the writer and return nothing.
  * @returns The stream of UI messages that `useChat` reads. A takeover has no page, and gets 204.
  * @throws `Busy` if a `Cue` has waited for too long. Nothing was stored.
- * @throws `TypeError` if the request has no message, if `owner` is no id, or if the chat has a tool
- *   that needs an approval and is not among `tools`.
+ * @throws `TypeError` if `owner` is no id, or if the chat has a tool that needs an approval and is
+ *   not among `tools`.
  */
 export async function respond<TOOLS extends ToolSet = {}>(
   chat: Context,

@@ -2,14 +2,14 @@
 
 import type { Checks } from "./checks.js";
 import { Decision } from "./question.js";
-import type { PageBody } from "./requests.js";
+import { type PageBody, postedMessage } from "./requests.js";
 
 /** How many different reasons of one request are checked. Further ones are left out. */
 const REASONS_MAX = 32;
 
 /** Return a page's request with only those reasons that the guard has passed. */
 export async function withPassedReasons(posted: PageBody, checks: Checks): Promise<PageBody> {
-  const message = posted.message ?? (Array.isArray(posted.messages) && posted.messages.at(-1));
+  const message = postedMessage(posted);
   if (!message || !Array.isArray(message.parts)) return posted; // The node refuses it.
   const parts: any[] = message.parts;
   // A page also sends the reasons of earlier steps again, which the store has already.

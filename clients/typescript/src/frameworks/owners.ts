@@ -2,7 +2,8 @@
 
 import type { ContextResponse } from "../api.js";
 import type { Context } from "../context.js";
-import { Deleted, NotFound } from "../errors.js";
+import { mayBeId } from "../context-ids.js";
+import { Deleted, InvalidRequest, NotFound } from "../errors.js";
 import { read } from "../exchange.js";
 import type { Settings } from "../settings.js";
 import type { Store } from "../store.js";
@@ -20,7 +21,8 @@ const ACCESS = ["read", "follow", "write", "create"] as const;
  * @param access - `create` is like `write`, but also begins a missing chat, which the user then owns.
  *   `follow` is like `read`, but lets the route with `follow` wait for a missing chat.
  * @param settings - The settings for `Store.context`.
- * @returns Undefined if the chat is missing, deleted or somebody else's.
+ * @returns Undefined if the chat is missing, deleted or somebody else's, or if no chat can have
+ *   this id. So `id` may come straight from a page's request.
  * @throws `TypeError` if `user` is not a string, a safe integer or a bigint.
  * @throws `Unavailable` if the store does not respond within five seconds.
  */
@@ -32,9 +34,17 @@ export async function openChat(
   settings: Settings = {},
 ): Promise<Context | undefined> {
   if (!ACCESS.includes(access)) throw new TypeError(`access is one of: ${ACCESS.join(", ")}.`);
-  const [unchecked, asking] = [store.context(id, settings), { user: userId(user) }];
+  const asking = { user: userId(user) };
+  if (!mayBeId(id)) return undefined;
+  const unchecked = store.context(id, settings);
   const chat = unchecked.checkedFor(asking);
-  let info = await loadInfo(chat);
+  let info: ContextResponse | undefined;
+  try {
+    info = await loadInfo(chat);
+  } catch (error) {
+    if (error instanceof InvalidRequest && error.details.field === "id") return undefined;
+    throw error;
+  }
   // To a user, the chat of another looks missing too.
   if (!info && access === "follow" && !(await loadInfo(unchecked))) {
     return chat.checkedFor(asking, "none");

@@ -2,6 +2,7 @@
 
 import type { Context } from "../context.js";
 import { Cue } from "../cue.js";
+import { InvalidRequest } from "../errors.js";
 import { NO_APP, type Takeover } from "../takeovers.js";
 import { Decision, Question } from "./question.js";
 
@@ -39,34 +40,46 @@ export function decisionsIn(request: Asking): Decision[] | undefined {
   return given.length && given.every((item) => item instanceof Decision) ? given : undefined;
 }
 
+/** Return the messages of a page's JSON, which may have any shape. */
+function messagesIn(posted: PageBody): PageMessage[] | undefined {
+  return Array.isArray(posted?.messages) ? posted.messages : undefined;
+}
+
+/** Return the message that a page has posted. The node checks its shape. */
+export function postedMessage(posted: PageBody): PageMessage | undefined {
+  return posted?.message ?? messagesIn(posted)?.at(-1);
+}
+
 /** Return a page's copy of an answer, if it has posted that with a decision or a result. */
 export function postedAnswer(posted: PageBody): PageMessage | undefined {
-  const last = posted.message ?? posted.messages?.at(-1);
+  const last = postedMessage(posted);
   return last?.role === "assistant" && !asksAgain(posted) ? last : undefined;
 }
 
 /** Whether a page has posted the message before an answer that it wants again, if there is one. */
-function asksAgain({ trigger }: PageBody): boolean {
-  return trigger === "regenerate-message" || trigger === "retry-message";
+function asksAgain(posted: PageBody): boolean {
+  return posted?.trigger === "regenerate-message" || posted?.trigger === "retry-message";
 }
 
-/** Return the field `request`. Throws `TypeError` if the page has sent no message. */
+/** Return the field `request`. Throws `InvalidRequest` if the page has sent no message. */
 export function pageRequest(
   posted: PageBody,
   tools: ToolsByName = {},
   { branches, metadata }: { branches?: boolean; metadata?: object },
 ): object {
-  const messages = Array.isArray(posted.messages) ? posted.messages : undefined;
-  const message = posted.message ?? messages?.at(-1);
-  if (!message && !asksAgain(posted))
-    throw new TypeError("The request has no message. Give respond what useChat sent.");
+  const message = postedMessage(posted);
+  if (!message && !asksAgain(posted)) {
+    const details = { field: "request.message" };
+    throw new InvalidRequest("The request has no message.", "invalid_request", 400, details);
+  }
+  const earlier = branches ? messagesIn(posted)?.slice(0, -1) : undefined;
   const names = Object.keys(tools);
   return {
     message,
     metadata,
     trigger: posted.trigger,
     message_id: posted.messageId,
-    path: branches ? messages?.slice(0, -1).map((each) => `${each?.id}`) : undefined,
+    path: earlier?.map((each) => each?.id).filter((id) => typeof id === "string"),
     server_tools: names.filter((name) => tools[name]!.execute),
     page_tools: names.filter((name) => !tools[name]!.execute),
   };

@@ -111,8 +111,8 @@ export interface Reply extends Response {
  * the answer goes on if the page is closed. A question that arrives during an answer waits, and a
  * repeated one gets the same answer.
  *
- * For a page's request, the status is 400 for a message that is neither a user's nor a stored
- * answer, 404 for a chat that is not that of `owner`, 409 for a question that is hidden or somebody
+ * For a page's request, the status is 400 unless it has a user's message or a stored answer, 404
+ * for a chat that is not that of `owner`, 409 for a question that is hidden or somebody
  * else's, or whose id has other words already, 413 for one that is too large, 429 if one of `limits`
  * is used up, and 503 after `Store.close`. For any other request, these errors are thrown.
  *
@@ -123,7 +123,7 @@ export interface Reply extends Response {
  * @param ask - Calls the model, once for each step. If it throws, the error is logged, and the
  *   answer is `failed`. If the provider has refused the window, it may get another one.
  * @throws `Busy` if a `Cue` has waited for too long. Nothing was stored.
- * @throws `TypeError` if the request has no message, or if `owner` is no id.
+ * @throws `TypeError` if `owner` is no id.
  */
 export async function respond<F extends Format = "openai">(
   chat: Context,
