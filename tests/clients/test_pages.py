@@ -14,7 +14,17 @@ from typing import Any
 
 import pytest
 
-from contextstore import ChatRequest, Conflict, Context, Decision, InvalidRequest, Store, Window
+from contextstore import (
+    ChatRequest,
+    Conflict,
+    Context,
+    Decision,
+    InvalidRequest,
+    Store,
+    ToolCall,
+    ToolError,
+    Window,
+)
 from contextstore.core import pages
 from contextstore.core.server_sent import Lines
 from support.machine.waiting import wait_until
@@ -393,6 +403,81 @@ def test_a_decision_is_taken_while_another_call_of_its_step_runs(chat: Context) 
 
     assert reply.result().ending == "completed"
     assert shown(chat)[-1] == ["tool-slow output-available", "tool-pay output-denied", "Not paid."]
+
+
+def paused_payments(chat: Context) -> ChatRequest:
+    """Pause a UI message at three calls, as the AI SDK does. Returns the request of a page that
+    denies the second, and approves the others."""
+
+    def framework(_: Window[Any]) -> Iterator[Json]:
+        for id in "abc":
+            call = {"toolCallId": id, "toolName": "pay", "input": {"to": id}}
+            yield {"type": "tool-input-available", **call}
+            yield {"type": "tool-approval-request", "toolCallId": id, "approvalId": f"ask-{id}"}
+
+    chat.respond(asked("q", "Pay"), framework, format="ai-sdk").result()
+    answer = read_page(chat)["messages"][-1]
+    for part in answer["parts"][1:]:
+        part["state"] = "approval-responded"
+        part["approval"]["approved"] = part["toolCallId"] != "b"
+    return ChatRequest({"message": answer})
+
+
+def test_run_tool_gets_the_approved_calls_of_a_ui_message(chat: Context) -> None:
+    decided, ran = paused_payments(chat), list[ToolCall]()
+
+    def pay(call: ToolCall) -> str:
+        ran.append(call)
+        if call.id == "c":
+            raise ToolError("Too late.")
+        return "Paid."
+
+    def ask(window: Window[Any]) -> str:
+        return " ".join(each["content"] for each in window.messages if each["role"] == "tool")
+
+    answer, again = (chat.respond(decided, ask, run_tool=pay).result() for _ in range(2))
+
+    assert ran == [ToolCall(id, "pay", {"to": id}, approved=True) for id in "ac"]
+    assert (answer.ending, again.is_new) == ("completed", False)
+    assert all(word in answer.text for word in ("Paid.", "denied", "Too late."))
+    outcomes = [f"tool-pay output-{state}" for state in ("available", "denied", "error")]
+    assert shown(chat)[-1] == [*outcomes, answer.text]
+
+
+def test_a_stop_keeps_the_result_of_an_approved_call_of_a_ui_message(chat: Context) -> None:
+    decided, ran = paused_payments(chat), list[str]()
+
+    def pay(call: ToolCall) -> str:
+        ran.append(call.id)
+        chat.stop()
+        return "Paid."
+
+    answer = chat.respond(decided, lambda _: "Done.", run_tool=pay).result()
+
+    assert (answer.ending, ran) == ("stopped", ["a"])
+    assert read_page(chat)["messages"][-1]["parts"][1]["output"] == "Paid."
+
+
+MESSAGE = {"id": "q", "role": "user", "parts": [{"type": "text", "text": "Hi"}]}
+MALFORMED = json.loads(Path(__file__).with_name("malformed_requests.json").read_text())
+
+
+@pytest.mark.parametrize("has_guard", [False, True])
+def test_a_malformed_body_gets_400(chat: Context, has_guard: bool) -> None:
+    guard = (lambda _: None) if has_guard else None
+    for body in MALFORMED:
+        with pytest.raises(InvalidRequest) as refusal:
+            chat.respond(ChatRequest(body, branches=True), lambda _: "Hello.", guard=guard)
+        assert refusal.value.page_status == 400, body
+    assert shown(chat) == []
+
+
+@pytest.mark.parametrize("id", [None, 7, [], "", "..", "a b", "\ud800", "a" * 100_000], ids=type)
+def test_a_body_without_the_id_of_a_chat_gets_400(store: Store, id: object) -> None:
+    for body in {"id": id, "message": MESSAGE}, [id]:
+        with pytest.raises(InvalidRequest) as refusal:
+            store.open_chat(ChatRequest(body).chat_id, "ada", "create")
+        assert refusal.value.page_status == 400
 
 
 def test_a_tab_that_was_opened_in_a_pause_sees_the_approved_call_run(chat: Context) -> None:

@@ -229,7 +229,8 @@ def take_steps(job: Job) -> Generator[Work, Any]:
 def _take_steps(job: Job) -> Generator[Work, Any]:
     turn, asked = job.turn, 0
     made_verdicts.set(None)  # If a tool of another answer has begun this one, they are not its own.
-    turn.may_start_early = job.run_tool is not None and not callable(job.needs_approval)
+    turn.runs_tools = job.run_tool is not None
+    turn.may_start_early = turn.runs_tools and not callable(job.needs_approval)
     yield from _check(job)
     passages = yield from _give_passages(job)
     while turn.state == "running":

@@ -324,9 +324,6 @@ class Output:
         self._ui = UiParts(draft.parts)
         _note_metadata(draft, self._ui.merged_metadata(earlier.get("metadata")))
         draft.live = None
-        for part in draft.parts:
-            if part.get("approval", {}).get("approved") is False:
-                part["state"] = "output-denied"
         return self._ui
 
     def _begins_unmarked_step(self, chunk: JsonObject) -> bool:

@@ -43,7 +43,7 @@ from contextstore.core.refused_results import send_results
 from contextstore.core.responses import Decision, ToolCall, Window, parse_response
 from contextstore.core.takeovers import Takeover
 from contextstore.core.tracing import AnswerSpan
-from contextstore.core.ui_parts import awaits_approval, is_tool_part
+from contextstore.core.ui_parts import awaits_approval, is_approved, is_tool_part, with_denial
 
 IfBusy = Literal["wait", "stop"]
 
@@ -92,7 +92,10 @@ class TurnCalls:
         )
         self.answer: str | None = None
         self.messages: list[dict[str, Any]] = []
-        self.calls: list[ToolCall] = []
+        self._listed: list[ToolCall] = []
+        """The calls that the node has handed out."""
+        self.runs_tools = False
+        """Whether this worker runs each call itself. Otherwise the app or its framework does."""
         self.undecided: tuple[ToolCall, ...] = ()
         """The calls that wait for a person's decision."""
         self.started: list[str] = []
@@ -149,6 +152,22 @@ class TurnCalls:
     @property
     def ending(self) -> Ending | None:
         return self.lease.ending
+
+    @property
+    def calls(self) -> list[ToolCall]:
+        """The calls that may run now."""
+        return self._listed or self._held_calls
+
+    @property
+    def _held_calls(self) -> list[ToolCall]:
+        """The approved calls of a UI message that another `respond` has paused, as the AI SDK's
+        does. The node does not list those."""
+        held = self.draft.held if self.runs_tools else ()
+        parts = [part for message in held for part in message.get("parts", ())]
+        return [
+            ToolCall(part["toolCallId"], _tool_of(part), part.get("input"), approved=True)
+            for part in filter(is_approved, parts)
+        ]
 
     @property
     def open_calls(self) -> list[ToolCall]:
@@ -308,6 +327,9 @@ class TurnCalls:
     def add_result(self, result: JsonObject, read: WindowRead | None) -> Steps[None]:
         """Store the result of the last call that runs. The same request starts the next calls, or
         else reads the window."""
+        if self._held_calls:  # The node puts it into their message, and sends that back.
+            yield from self._write({"messages": [result], "more": True}, None)
+            return
         body = {"messages": [*self.draft.held, result]}
         if len(self.open_calls) > 1:
             yield from self._write(body | self._starting(), None)
@@ -414,8 +436,11 @@ class TurnCalls:
         """Get the right to run calls. Returns False if one has come to need an approval since it
         was listed. This raises if the turn has ended."""
         self.lease.check_running()
+        body: JsonObject = {"start": [call.id for call in calls]}
+        if self._held_calls:  # The node finds them only in a write of their message.
+            body |= {"messages": self.draft.held, "open": True}
         try:
-            yield from self._write({"start": [call.id for call in calls]}, None)
+            yield from self._write(body, None, self.draft)
         except InvalidRequest as error:
             if "undecided" not in error.details:
                 raise
@@ -635,7 +660,7 @@ class TurnCalls:
         seqs = [self.lease.seq, *[message["seq"] for message in response["messages"]]]
         self._last_seq = max(self._last_seq, *seqs)
         self.unchecked = response.get("unchecked", [])
-        self.calls = [parse_response(ToolCall, each) for each in response.get("calls", ())]
+        self._listed = [parse_response(ToolCall, each) for each in response.get("calls", ())]
         self.started = response.get("started", [])
         self.undecided = tuple(parse_response(ToolCall, at) for at in response.get("undecided", ()))
         if self.state == "paused":  # The node pauses by itself at a call that lacks its approval.
@@ -662,14 +687,18 @@ def _is_posted_answer(body: JsonObject) -> bool:
 
 
 def _to_send_again(stored: JsonObject) -> JsonObject:
-    names = "role", "parts", "metadata", "usage", "source"
-    return {name: stored[name] for name in names if name in stored}
+    names = "role", "metadata", "usage", "source"
+    fields = {name: stored[name] for name in names if name in stored}
+    return {**fields, "parts": [*map(with_denial, stored["parts"])]}
 
 
 def _call_of(part: JsonObject) -> ToolCall:
     """Return a tool part that waits for an approval, with the id that a `Decision` has to name."""
-    name = part.get("toolName") or part["type"].removeprefix("tool-")
-    return ToolCall(part["approval"]["id"], name, part.get("input"))
+    return ToolCall(part["approval"]["id"], _tool_of(part), part.get("input"))
+
+
+def _tool_of(part: JsonObject) -> str:
+    return str(part.get("toolName") or part["type"].removeprefix("tool-"))
 
 
 def _named(question: Any) -> JsonObject:

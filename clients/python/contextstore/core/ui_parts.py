@@ -121,6 +121,18 @@ def awaits_approval(part: JsonObject) -> bool:
     return part.get("state") == "approval-requested"
 
 
+def is_approved(part: JsonObject) -> bool:
+    """Whether a person has approved a call that the app has to run, and that has no result yet."""
+    is_decided = part.get("state") == "approval-responded" and not part.get("providerExecuted")
+    return is_decided and part.get("approval", {}).get("approved") is True
+
+
+def with_denial(part: JsonObject) -> JsonObject:
+    """Return a part in its last state, if a person has denied its call."""
+    is_denied = is_tool_part(part) and part.get("approval", {}).get("approved") is False
+    return {**part, "state": "output-denied"} if is_denied else part
+
+
 def with_partial_input(part: JsonObject) -> JsonObject:
     """Return a part with what can be read of arguments that have broken off. Reading them at each
     delta would take their size squared."""
