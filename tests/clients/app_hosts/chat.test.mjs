@@ -6,52 +6,56 @@ import { test } from "node:test";
 
 import { nextCall } from "./model.mjs";
 
-test("an answer streams to two tabs, runs a tool, and waits for an approval", async (context) => {
-  const user = newUser(context);
-  const [chat, list] = [user.newChat(), await user.openList()];
-  const [asking, following] = [chat.openAskingTab(), await chat.openFollowingTab()];
-  const tabs = [asking, following];
-  const row = () => list.state.chats[0] ?? {};
+for (const [entry, route] of Object.entries({ "ai-sdk": "chats", server: "server" })) {
+  test(`${entry}: an answer streams to two tabs, runs a tool, and waits for an approval`, async (context) => {
+    const user = newUser(context);
+    const [chat, list] = [user.newChat(route), await user.openList()];
+    const [asking, following] = [chat.openAskingTab(), await chat.openFollowingTab()];
+    const tabs = [asking, following];
+    const row = () => list.state.chats[0] ?? {};
 
-  const sent = asking.sendMessage({ text: "Where is it?" });
-  const first = await nextCall("Where is it?");
-  first.say("I will look.");
-  await allShow(tabs, "I will look.…");
-  await until(() => row().state === "running");
-  first.useTool("track");
-  (await nextCall("Where is it?")).useTool("refund");
-  await sent;
-  const steps = ["I will look.", "track: It is on its way."];
-  await allShow(tabs, ...steps, "refund: approval-requested");
-  await until(() => row().state === "waiting");
+    const sent = asking.sendMessage({ text: "Where is it?" });
+    const first = await nextCall("Where is it?");
+    first.say("I will look.");
+    await allShow(tabs, "I will look.…");
+    await until(() => row().state === "running");
+    first.useTool("track");
+    (await nextCall("Where is it?")).useTool("refund");
+    await sent;
+    const steps = ["I will look.", "track: It is on its way."];
+    await allShow(tabs, ...steps, "refund: approval-requested");
+    await until(() => row().state === "waiting");
 
-  const { approval } = asking.messages.at(-1).parts.at(-1);
-  await asking.addToolApprovalResponse({ id: approval.id, approved: true });
-  const approved = asking.sendMessage();
-  (await nextCall("Where is it?")).finish("Done.");
-  await approved;
-  await allShow(tabs, ...steps, "refund: It is paid back.", "Done.");
-  assert.equal(asking.error, undefined);
+    const { approval } = asking.messages.at(-1).parts.at(-1);
+    await asking.addToolApprovalResponse({ id: approval.id, approved: true });
+    const approved = asking.sendMessage();
+    (await nextCall("Where is it?")).finish("Done.");
+    await approved;
+    await allShow(tabs, ...steps, "refund: It is paid back.", "Done.");
+    assert.equal(asking.error, undefined);
 
-  await list.updateOwn(chat.id, { pinned: true });
-  await until(() => row().state === "idle" && row().own.pinned);
-  assert.equal(row().title, "Where is it?");
-});
+    await list.updateOwn(chat.id, { pinned: true });
+    await until(() => row().state === "idle" && row().own.pinned);
+    assert.equal(row().title, "Where is it?");
+  });
 
-test("a stop from another tab ends the model's call, and keeps the text", async (context) => {
-  const chat = newUser(context).newChat();
-  const [asking, following] = [chat.openAskingTab(), await chat.openFollowingTab()];
-  const sent = asking.sendMessage({ text: "Tell a story." });
-  const call = await nextCall("Tell a story.");
-  call.say("Once");
-  await allShow([asking, following], "Once…");
+  test(`${entry}: a stop from another tab ends the model's call, and keeps the text`, async (context) => {
+    const chat = newUser(context).newChat(route);
+    const [asking, following] = [chat.openAskingTab(), await chat.openFollowingTab()];
+    const sent = asking.sendMessage({ text: "Tell a story." });
+    const call = await nextCall("Tell a story.");
+    call.say("Once");
+    await allShow([asking, following], "Once…");
 
-  await following.stop();
+    await following.stop();
 
-  await sent;
-  await until(() => call.isClosed && following.state.messages.at(-1).metadata.ending === "stopped");
-  await allShow([following], "Once");
-});
+    await sent;
+    await until(
+      () => call.isClosed && following.state.messages.at(-1).metadata.ending === "stopped",
+    );
+    await allShow([following], "Once");
+  });
+}
 
 test("an answer stays live when an earlier request of the same app ends", async (context) => {
   const user = newUser(context);

@@ -13,7 +13,7 @@ export function newUser(context) {
   const home = `${process.env.APP_URL}/${randomUUID()}`;
   return {
     home,
-    newChat: () => new Chat(context, home),
+    newChat: (route = "chats") => new Chat(context, `${home}/${route}`),
     async openList() {
       const list = new LiveList(`${home}/chats`);
       context.after(list.connect());
@@ -26,9 +26,9 @@ export function newUser(context) {
 class Chat {
   id = randomUUID();
 
-  constructor(context, home) {
+  constructor(context, route) {
     this.context = context;
-    this.url = `${home}/chats/${this.id}`;
+    this.url = `${route}/${this.id}`;
   }
 
   post(body, { path = "", signal } = {}) {

@@ -43,7 +43,7 @@ const config :Workerd.Config = (
 @contextmanager
 def running_host(host: str, folder: Path, variables: dict[str, str]) -> Iterator[str]:
     """Yield the app's URL. Its output goes to the test's."""
-    create_app(folder, [INSTALLED / name for name in ("ai", "@ai-sdk", "zod")])
+    create_app(folder, [INSTALLED / name for name in ("ai", "@ai-sdk", "openai", "zod")])
     shutil.copy(PACKAGE / "routes.mjs", folder)
     port = free_port()
     quiet = {"DENO_NO_UPDATE_CHECK": "1", "DO_NOT_TRACK": "1", "DENO_DIR": str(folder / "cache")}
