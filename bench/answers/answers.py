@@ -12,6 +12,7 @@ Fails unless every user has seen the model's answer, and the model gets it back 
 
 import argparse
 import asyncio
+import math
 import sys
 from collections.abc import Collection
 from contextlib import AsyncExitStack
@@ -28,9 +29,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 import tables
 from machine import machine
-from runs import SETTLE_S, Run
+from runs import Run
 from scripted_model import ScriptedModel
-from sides import Side, all_sides
+from sides import NODE_DELAY_S, Side, all_sides
 from workload import TOOL_STEPS, Texts
 
 WARM_UP_SIZE = 2
@@ -106,13 +107,22 @@ async def take_turns(runs: Collection[Run], kind: str, options: argparse.Namespa
         print(f"{kind}, round {number + 1}, {size} messages", file=sys.stderr)
         for run in runs:
             await run.measure(kind, size)
+            end_settled_waves(runs)
     await settle(runs, kind)
 
 
 async def settle(runs: Collection[Run], kind: str) -> None:
-    await asyncio.sleep(SETTLE_S)
+    for _ in range(math.ceil(NODE_DELAY_S)):
+        await asyncio.sleep(1)
+        end_settled_waves(runs)
     for run in runs:
         await run.end_kind(kind)
+
+
+def end_settled_waves(runs: Collection[Run]) -> None:
+    """Call this between waves, because reading the CPU times would delay a model's tokens."""
+    for run in runs:
+        run.end_settled_wave()
 
 
 if __name__ == "__main__":

@@ -42,9 +42,9 @@ from contextstore import AsyncContext, AsyncStore, ToolCall, Usage, Window
 from contextstore.core.stream_bytes import READ_EVERY_S
 from machine import machine
 from processes import cpu_of_tree_s
-from runs import SETTLE_S, Run
+from runs import Run
 from scripted_model import ScriptedModel
-from sides import Side, all_sides
+from sides import NODE_DELAY_S, Side, all_sides
 from users import BATCH
 from workload import ANSWER_TOKENS, RESULT_CHARS, TOKEN_S, Json, Texts
 
@@ -159,7 +159,7 @@ async def find_largest_crowds(sides: list[Side], texts: Texts, effort: Effort) -
         nodes = [stack.enter_context(side.servers()) for side in sides]
         size = effort.crowds[-1]
         crowds = [await stack.enter_async_context(crowd_at(n.urls[0], texts, size)) for n in nodes]
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(NODE_DELAY_S)
         for size, crowd in product(effort.crowds, crowds):
             if not crowd.has_doubled:
                 await crowd.measure(size, max(effort.turns_per_crowd, 2 * size))

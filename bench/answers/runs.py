@@ -13,15 +13,12 @@ from statistics import median
 
 import aiohttp
 
-from context_node.base.config.settings import MaintenanceLimits
 from processes import Server, cpu_of_tree_s
 from scripted_model import ScriptedModel
 from sides import Servers, Side
 from users import User
 from workload import Texts, Turn
 
-SETTLE_S = MaintenanceLimits().dirty_age_s_max + 1
-"""A node puts its writes to SQLite off for this long."""
 WAVE_S_MAX = 120
 IDLE_SAMPLES, IDLE_SAMPLE_S = 3, 5
 
@@ -48,8 +45,8 @@ class Wave:
     size: int
     turns: list[Turn]
     usage: Usage
-    """Until the side's next wave, so that work that was put off counts too. It includes what the
-    processes would have used while idle."""
+    """Until the servers have done the work that they put off, or the side's next wave begins. It
+    includes what the processes would have used while idle."""
 
 
 class Run:
@@ -72,6 +69,8 @@ class Run:
         self._numbers = count()
         self._last: Wave | None = None
         """The wave that is still being measured, with the reading from its start."""
+        self._settled_at = 0.0
+        """When the servers have no more work from that wave."""
         self._stored_bytes = 0.0
 
     async def fill(self, http: aiohttp.ClientSession, size: int, users: int) -> None:
@@ -89,12 +88,19 @@ class Run:
             await self._ask(size, turns)
 
     async def measure(self, kind: str, size: int) -> None:
-        """Hold a wave. The next one adds it to `waves`, or else `end_kind` does."""
+        """Hold a wave. It joins `waves` when it has settled, or when the next one begins."""
         self._end_wave()
         turns = self._script(kind, size)
         async with self._open_tabs(size):
             self._last = Wave(kind, size, turns, self._read_usage())
             await self._ask(size, turns)
+        self._settled_at = time.monotonic() + self._servers.delay_s
+
+    def end_settled_wave(self) -> None:
+        """Stop measuring a wave whose work is done. Each further second would add the error of
+        `idle`, and a round of all sides has enough of them to outweigh a cheap server's turn."""
+        if time.monotonic() >= self._settled_at:
+            self._end_wave()
 
     async def end_kind(self, kind: str) -> None:
         """Note what has been stored since the last call. The servers must have settled."""
@@ -103,7 +109,7 @@ class Run:
         self.disk_bytes[kind] = self._stored_bytes - before
 
     async def measure_idle(self) -> None:
-        """Set `idle` to a median, which leaves out rare work such as a checkpoint."""
+        """Set `idle` to a median, which leaves out rare work."""
         readings = [self._read_usage()]
         for _ in range(IDLE_SAMPLES):
             await asyncio.sleep(IDLE_SAMPLE_S)

@@ -17,6 +17,7 @@ from pathlib import Path
 import aiohttp
 import asyncpg  # type: ignore[import-untyped]
 
+from context_node.base.config.settings import MaintenanceLimits
 from peer_builds import install, install_npm
 from processes import OUR_COMMAND, Server, free_port, node_server, server
 from stacks import POSTGRES_SETTINGS
@@ -31,8 +32,14 @@ TSC = ROOT / "clients/typescript/node_modules/.bin/tsc"
 
 NODE_SETTINGS = "--scrub-interval-s", "0", "--log-level", "error"
 """The daily scrub begins 30 s after a start, so it would count for some of the turns."""
-PEER_SETTINGS = *POSTGRES_SETTINGS, "autovacuum=off"
-"""Analyzing the chats that were just loaded takes seconds, and would count for some turns too."""
+PEER_SETTINGS = *POSTGRES_SETTINGS, "autovacuum=off", "checkpoint_timeout=1d"
+"""Analyzing the chats that were just loaded takes seconds, and would count for some turns too. A
+timed checkpoint begins five minutes after the start, and spreads their pages over the next four. It
+would pass for idling, and so be subtracted from the earlier turns, which never had it."""
+NODE_DELAY_S = MaintenanceLimits().dirty_age_s_max + 1
+"""A node puts its writes to SQLite off for this long."""
+POSTGRES_DELAY_S = 1.0
+"""By then, a standby has replayed the last commit."""
 UVICORN = "-m", "uvicorn", "--log-level", "warning", "--timeout-keep-alive", "3600"
 
 SHARD_BYTES = re.compile(r"^contextstore_shard_size_bytes\S* (\S+)", re.MULTILINE)
@@ -48,6 +55,8 @@ class Servers:
     """Without their children."""
     disk_bytes: Callable[[], Awaitable[float]]
     """Measures one copy of the data with its indexes, but without the log."""
+    delay_s: float
+    """For how long after a request they may still work on it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +180,8 @@ def _nodes(command: Path, nodes: int = 1) -> Iterator[Servers]:
             cluster = our_nodes(folder, *NODE_SETTINGS, command=command, nodes=nodes)
             ports, processes = stack.enter_context(cluster)
             urls = [f"http://127.0.0.1:{port}" for port in ports]
-        yield Servers(urls, [each.pid for each in processes], partial(_node_bytes, urls[0]))
+        pids = [each.pid for each in processes]
+        yield Servers(urls, pids, partial(_node_bytes, urls[0]), NODE_DELAY_S)
 
 
 async def _node_bytes(url: str) -> float:
@@ -182,7 +192,8 @@ async def _node_bytes(url: str) -> float:
 @contextmanager
 def _postgres() -> Iterator[Servers]:
     with postgres_server(*PEER_SETTINGS) as postgres:
-        yield Servers([postgres.dsn], [postgres.pid], partial(_table_bytes, postgres.dsn))
+        disk_bytes = partial(_table_bytes, postgres.dsn)
+        yield Servers([postgres.dsn], [postgres.pid], disk_bytes, POSTGRES_DELAY_S)
 
 
 @contextmanager
@@ -197,7 +208,7 @@ def _replicated() -> Iterator[Servers]:
         first.follow(primary)
         second.follow(primary)
         pids = [primary.pid, first.pid, second.pid]
-        yield Servers([primary.dsn], pids, partial(_table_bytes, primary.dsn))
+        yield Servers([primary.dsn], pids, partial(_table_bytes, primary.dsn), POSTGRES_DELAY_S)
 
 
 async def _table_bytes(dsn: str) -> float:
@@ -222,4 +233,4 @@ def _postgres_and_redis(
         log = Path(folder, "redis0.log")
         until_ready(lambda: "Ready to accept" in log.read_text(), "Redis")
         urls = [*postgres.urls, f"redis://127.0.0.1:{port}"]
-        yield Servers(urls, [*postgres.pids, redis.pid], postgres.disk_bytes)
+        yield replace(postgres, urls=urls, pids=[*postgres.pids, redis.pid])
