@@ -181,7 +181,7 @@ test("text that only deltas have is stored", async () => {
   const last = { type: "response.completed", response: { status: "completed", output: [] } };
   const empty = { type: "message", id: "msg_1", role: "assistant", content: [] };
   const call = { type: "function_call", call_id: "c", name: "tide", arguments: "{}" };
-  const partsAfter = async (items) => {
+  const partsAfter = async (/** @type {object[]} */ items) => {
     const done = items.map((item) => ({ type: "response.output_item.done", item }));
     const { turn } = await read("responses", [...deltas, ...done, last]);
     return turn.messages.flatMap(({ parts }) => parts).map((part) => part.text ?? part.type);
