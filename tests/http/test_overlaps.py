@@ -174,6 +174,33 @@ async def test_a_rebuild_brings_back_an_open_message_from_a_summary(tmp_path: Pa
         assert await texts(one) == ["q1", "a1", "q2"]
 
 
+async def test_a_rebuild_brings_back_an_open_message_after_a_change_of_model(
+    tmp_path: Path,
+) -> None:
+    async with served(tmp_path) as one:
+        for each in (message("q1"), message("a1", open=True), message("q2"), message("a2")):
+            await save(one, each)
+        summary = {"replacement": [{"role": "user", "content": "Earlier."}]}
+        await one.ask("POST", f"{CHAT}/compact", summary)
+        await one.ask("PUT", CHAT, {"model": "my-model", "token_budget": 8_192})
+
+        await one.ask("POST", f"{CHAT}/compact", {"rebuild": True})
+
+        assert await texts(one) == ["q1", "a1", "q2", "a2"]
+
+
+async def test_a_rebuild_discards_a_summary_that_follows_an_open_message(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        for text in "q1", "a1", "q2", "a2", "q3":
+            await save(one, message(text, open=text == "a1"))
+        summary = {"covers": [3, 4], "replacement": [{"role": "user", "content": "Earlier."}]}
+        await one.ask("POST", f"{CHAT}/compact", summary)
+
+        await one.ask("POST", f"{CHAT}/compact", {"rebuild": True})
+
+        assert await texts(one) == ["q1", "a1", "q2", "a2", "q3"]
+
+
 async def test_w5_a_fork_has_no_window_for_the_versions_that_it_leaves_out(tmp_path: Path) -> None:
     async with served(tmp_path) as one:
         for each in (message("q1"), message("a1", "a", open=True), message("q2"), message("a1")):

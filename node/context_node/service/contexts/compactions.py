@@ -35,7 +35,9 @@ from context_node.state.shard.hiding import spans
 from context_windows.messages.audience import WITHDRAWN
 from context_windows.messages.parts import encode_json, shown_part
 from context_windows.preparation.prepared_messages import PreparedMessage
+from context_windows.window.extents import held_ranges
 from context_windows.window.items import SYSTEM_ROLES
+from context_windows.window.ranges import without
 
 
 @dataclass(kw_only=True, eq=False)
@@ -120,8 +122,13 @@ class Compactions(Operations):
         # Fix the range now, because more messages may arrive while the archive is read. It excludes
         # streaming messages, which may change before the command is applied.
         basis, through_seq = window_basis(context), context.meta.sealed_seq
-        sealed = Branch(context.meta.visible().between(1, through_seq))
-        messages = await self.loader.newest(replica, context, sealed)
+        if _lacks_unsealed(context):
+            # Only the leader can count them for a new model, so it reads them too. The version
+            # makes sure that none of them changes meanwhile.
+            through_seq = context.meta.last_seq
+            basis = replace(basis, version=context.meta.version)
+        visible = Branch(context.meta.visible().between(1, through_seq))
+        messages = await self.loader.newest(replica, context, visible)
         key = key_use(request.key, encode_json(["rebuild", request.if_version]))
         return RebuildWindow(
             context_id=context.id,
@@ -133,6 +140,13 @@ class Compactions(Operations):
             key=key,
             basis=basis,
         )
+
+
+def _lacks_unsealed(context: Context) -> bool:
+    """Whether the window lacks an open message, or one that follows an open message."""
+    meta = context.meta
+    unsealed = meta.visible().between(meta.sealed_seq + 1, meta.stable_seq)
+    return bool(without(unsealed, held_ranges(context.window_extents())))
 
 
 def _may_repeat_withdrawn(replica: Replica, context: Context, request: Compact) -> bool:
