@@ -29,7 +29,7 @@ class Standing:
     has_steps: bool = False
     """Whether any message answers it."""
     is_on_page: bool = True
-    """Whether it is on the active branch, and no later turn has passed it."""
+    """Whether it is on the active branch, and no other turn has passed it."""
     ends_chat: bool = True
     """Whether its answer can be replaced without taking another message off the page."""
     may_branch: bool = False

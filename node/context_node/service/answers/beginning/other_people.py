@@ -6,7 +6,7 @@ Besides the loss, the model would take that person's request for undone, and run
 from collections.abc import Container
 from contextlib import aclosing
 
-from context_node.service.answers.content.senders import are_different
+from context_node.service.answers.content.senders import are_different, is_sender
 from context_node.service.answers.shared.stored_answers import StoredAnswers
 from context_node.state.apply.checks import conflict
 from context_windows.formats.senders import Sender
@@ -29,3 +29,12 @@ async def require_none_after(
                         ref.context,
                         "Somebody else's messages would leave the page. Ask a new question.",
                     )
+
+
+async def require_none_waiting(history: StoredAnswers, user: str | None) -> None:
+    """Raise `VersionConflict` if a question of somebody else than `user` waits for its turn."""
+    ref = history.ref
+    with ref.unchanged():
+        waiting = [await history.message(batch[0].seq) for batch in ref.turn.batches]
+    if not all(is_sender(user, question) for question in waiting):
+        raise conflict(ref.context, "Somebody else's question is waiting. Try again after it.")

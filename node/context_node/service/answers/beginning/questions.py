@@ -223,6 +223,8 @@ class Questions:
         if writer.regenerate is not None and named_seq != seq:
             await regenerations.require_part_of(history, named_seq, question)
         answer = await history.answer(question, named_seq)
+        if not answer.messages:
+            answer = await _answer_elsewhere(history, question, intent) or answer
         if answer.first.seq > seq and ref.is_hidden(seq):  # The later turn has not read it.
             return TurnResult("stopped", seq, answer="", withdrawal=question.withdrawal)
         variant_seq = None
@@ -269,7 +271,7 @@ class Questions:
                 return TurnResult("waiting", seq)
             case "wait":
                 await payers.admit_answer(ref, question.sender)
-                return await self._wait(ref, writer, question)
+                return await self._wait(history, writer, question)
             case "begin":
                 await payers.admit_answer(ref, question.sender)
                 return await self._go_on(ref, writer, question, answer, cut_seq=0, is_new=True)
@@ -321,10 +323,9 @@ class Questions:
         self.answers.discover(ref.replica, ref.context, [(draft.seq, draft.body)])
         return "running" if draft.seq in self.answers.of(ref.replica, ref.id).drafts else "stopped"
 
-    async def _wait(self, ref: ContextRef, writer: Writer, question: Stored) -> TurnResult:
-        seq = question.seq
-        # A turn answers only its own branch, and has read the questions before its own.
-        if ref.turn.tip_seq in ref.meta.branch and seq > ref.turn.last.seq:
+    async def _wait(self, history: StoredAnswers, writer: Writer, question: Stored) -> TurnResult:
+        ref, seq = history.ref, question.seq
+        if await _may_queue(history, seq):
             key = self._key(ref, writer, seq, question.sender)
             own = Question(seq, question.name, key, ref.bill)
             waiting = sorted([*ref.turn.waiting, own], key=lambda each: each.seq)
@@ -423,6 +424,29 @@ class Questions:
             await added.copy(self.log, ref)
         self.answers.takeovers["after_crash" if has_crashed else "after_handover"] += 1
         return result
+
+
+async def _answer_elsewhere(
+    history: StoredAnswers, question: Stored, intent: AskAgain
+) -> Answer | None:
+    """Return the answer on another branch that counts for a question which has none on its own.
+    A poll begins no second attempt, and only a regeneration undoes a stop."""
+    is_head = question.seq == history.ref.meta.head_seq  # The app has gone back to ask it again.
+    if intent.writer.regenerate is not None or is_head:
+        return None
+    answer = await history.answer_left_behind(question)
+    return answer if answer and (intent.only_waits or answer.newest.is_bare_stop) else None
+
+
+async def _may_queue(history: StoredAnswers, seq: int) -> bool:
+    """Whether a stored question may get a place behind the running turn. That turn's steps would
+    then stand before it, which is wrong if its model has read it already."""
+    ref = history.ref
+    # A turn answers only its own branch, and has read the questions before its own.
+    if ref.turn.tip_seq not in ref.meta.branch or seq <= ref.turn.last.seq:
+        return False
+    with ref.unchanged():
+        return seq > ref.turn.draft_seq or seq in await history.unread_questions(steers=True)
 
 
 def _with_finished_parts(

@@ -77,12 +77,18 @@ async def make_room(
             running = await history.message(ref.turn.last.seq)
         if not senders.is_sender(writer.user, running):
             raise conflict(ref.context, "Somebody else's answer is running. Try again after it.")
+    # A refusal must come before any stop, so this looks ahead at what the branch would drop.
+    has_queue = ref.newest is not None and bool(ref.turn.waiting)
+    if has_queue and not (await Added.behind(history, answer, first_seq)).has_all_waiting:
+        await other_people.require_none_waiting(history, writer.user)
     await (payers.admit_call if is_retry else payers.admit_answer)(ref, question.sender)
     if ref.state in ("running", "paused"):
         await log.interrupt(ref, "stopped")
         raise Stale("The stop may have brought an earlier answer back.")
     added = await Added.behind(history, answer, first_seq)
     if not added.has_all_waiting:
+        # Once more, because a switch of the branch may have come while the limits were asked.
+        await other_people.require_none_waiting(history, writer.user)
         await log.drop_waiting(ref, "stopped")
         added = added.without_waiting()
     return added

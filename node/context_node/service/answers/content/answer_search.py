@@ -31,7 +31,7 @@ class Answer:
     calls: tuple[str, ...] = ()
     ending: Ending | None = None
     is_superseded: bool = False
-    """Whether it has no ending, but a later turn follows it."""
+    """Whether it has no ending, but a later turn follows it, or an earlier one has passed it."""
 
     @property
     def newest(self) -> Stored:

@@ -135,11 +135,13 @@ class StoredAnswers:
         wait, those that were appended after its draft, and the later ones of other people. Unless
         its writer `steers`, it reads no later question at all."""
         meta, turn = self.ref.meta, self.ref.turn
-        unread = {each.seq for each in turn.waiting}
+        unread, branch = {each.seq for each in turn.waiting}, self._branch_through(turn.tip_seq)
         for seq, _ in meta.history.questions:
-            if seq <= turn.last.seq or seq not in meta.branch or seq in unread:
+            if seq <= turn.last.seq or seq not in branch or seq in unread:
                 continue
-            if not steers or 0 < turn.draft_seq < seq or await self._is_foreign(seq, turn.last.seq):
+            # The answer will stand before the first unread question, and so before all later ones.
+            is_behind = 0 < turn.draft_seq < seq or any(each < seq for each in unread)
+            if not steers or is_behind or await self._is_foreign(seq, turn.last.seq):
                 unread.add(seq)
         return sorted(unread)
 
@@ -367,6 +369,18 @@ class StoredAnswers:
                 return later
         return answer
 
+    async def answer_left_behind(self, question: Stored) -> Answer | None:
+        """Return the newest answer that a question has on another branch. A question that has
+        waited stands before earlier answers, so their regeneration keeps it without its own."""
+        meta, tree = self.ref.meta, self.ref.meta.tree
+        ends = [*[first - 1 for first, _ in tree.parents[-VARIANTS_MAX:]], meta.last_seq]
+        for end in reversed(ends):
+            if end not in meta.branch and not tree.omits(end) and question.seq in tree.branch(end):
+                answer = await self.answer(question, end)
+                if answer.messages:
+                    return answer
+        return None
+
     async def _search(
         self, question: Stored, branch: Branch, *, skips_tombstones: bool = False
     ) -> Answer:
@@ -382,13 +396,26 @@ class StoredAnswers:
                 search.note(message)
                 if search.answer.ending:
                     break
+                if not (search.answer.messages or search.answer.is_superseded):
+                    search.answer.is_superseded = await self._has_passed(message, asked.seq)
         return search.answer
+
+    async def _has_passed(self, message: Stored, question_seq: int) -> bool:
+        """Whether the window shows a step of another turn after a question, as it does if that
+        turn's model has read the question. A new answer could not follow the question then."""
+        is_step = message.role == "assistant" and message.marks.turn is not None
+        if not (is_step and message.has_content) or message.is_hidden:
+            return False
+        return not 0 < await self._precedes(message) <= question_seq
 
     async def _aside_question(self, message: Stored) -> int:
         """Return the seq before which the window shows a message without a turn, or 0. Such a
         message, like a reminder that was appended while the question waited, is not its answer."""
         if message.role != "assistant" or message.marks.turn is not None:
             return 0
+        return await self._precedes(message)
+
+    async def _precedes(self, message: Stored) -> int:
         ranges = [(message.seq, message.seq)]
         rows = await self.histories.stored_messages(self.ref.replica, self.ref.context, ranges)
         return max([recent_info(row.info).precedes for row in rows], default=0)
