@@ -13,7 +13,6 @@ from context_node.service.answers.live import drafts
 from support import random_chats
 from support.machine.effort import seeds
 from support.nodes.in_process import run
-from support.random_chats.known_faults import KNOWN_FAULTS
 from support.random_chats.sites import play_on_one_node, play_on_three_nodes
 from support.random_chats.uses import all_uses
 
@@ -69,21 +68,6 @@ def test_the_references_import_nothing_of_the_product() -> None:
 
 def test_only_routes_that_exist_are_exempt() -> None:
     assert NOT_OF_ONE_CHAT.keys() <= all_uses()
-
-
-@pytest.mark.xfail(raises=LookupError, reason="Once it is mended, delete it from known_faults.py.")
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=() if fault.seed in QUICK_SEEDS else pytest.mark.slow)
-        for name, fault in KNOWN_FAULTS.items()
-        if fault.seed is not None
-    ],
-)
-def test_random_chats_do_not_meet_a_known_fault(name: str) -> None:
-    for seed in (KNOWN_FAULTS[name].seed, *SPARE_SEEDS):
-        if played(seed)[f"known fault: {name}"]:
-            raise LookupError(f"found by seed {seed}")
 
 
 @pytest.mark.slow

@@ -39,6 +39,5 @@ To add a feature:
    `chats.WITHOUT_FAULTS`.
 2. Add its rule to a reference, and a new rule's name to `rules`.
 
-`sites` runs the chats, `uses` names what they must use, and `known_faults` lists the rules that the
-node breaks today.
+`sites` runs the chats, and `uses` names what they must use.
 """

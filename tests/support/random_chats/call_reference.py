@@ -223,10 +223,7 @@ def _check_first_attempt(new: Snapshot, writer: Writer) -> None:
         if own.turn and (each.turn, each.joined, each.regeneration) == marks
     ]
     earlier += [own.seq] * bool(own.tool_parts)
-    steps = [new.messages[seq - 1] for seq in earlier]
-    is_bare = all(at.ending == "stopped" and not (at.words or at in new.page) for at in steps)
-    kind = "the bare stop of another branch " if is_bare else ""
-    require(not earlier, "WAITING", f"{writer.token} only waited, but goes on from {kind}{earlier}")
+    require(not earlier, "WAITING", f"{writer.token} only waited, but goes on from {earlier}")
 
 
 def _is_ui(message: Message) -> bool:

@@ -16,7 +16,6 @@ from support.random_chats.call_reference import CallReference
 from support.random_chats.cues import Cues
 from support.random_chats.guard import Guard
 from support.random_chats.intruders import Intruders
-from support.random_chats.known_faults import name_of
 from support.random_chats.lifetimes import Lifetimes, check_lifetime
 from support.random_chats.lives import Lives
 from support.random_chats.people import People
@@ -313,7 +312,6 @@ class RandomChat:
         if not (turns.has_strays or sent.is_unsure):
             references.requests.check(old, new, sent)
             check_lifetime(old, new, sent)
-        windows.has_kept |= any(each.is_kept and each.tool_parts for each in new.messages)
         for writer, seq, window in sent.windows:
             windows.check_any(window, old, new, f"the window of {writer.token}")
             if windows.may_inherit_trial and "is left out of this chat" in str(window):
@@ -367,10 +365,6 @@ class RandomChat:
         try:
             yield
         except Broken as broken:
-            if name := name_of(broken, self.references.windows):
-                self.seen[f"known fault: {name}"] += 1
-                self.begin_afresh()  # The references no longer know what the chat has.
-                return
             if not hasattr(broken, "__notes__"):
                 story = "\n".join(self._log[-60:])
                 broken.add_note(f"{self.id} ({self.output.format})\n{story}\n{self.now}")

@@ -108,7 +108,6 @@ class Staff:
         words = words_in_window(read := await chat.check_window())
         chat.reference.round.rewrites = True
         if of_kind(words, "m"):
-            windows.was_rebuilt = True
             await chat.request("rebuild", None, "POST", "/compact", {"rebuild": True})
             return
         summary = chat.word("m")

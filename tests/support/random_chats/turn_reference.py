@@ -241,9 +241,6 @@ class TurnReference:
         require(not gone, "ERASED", f"{about} has {sorted(gone)}")
         if self.round.cleared or self.round.erased or self.round.hidden:
             return
-        later = new.messages[min(new.seqs_of(writer.question), default=0) :]
-        if writer.question in self._exempt or any(at.ending == "abandoned" for at in later):
-            about += ", whose question was left behind,"
         require(words and words[-1][1] in "qcr", "WINDOW", f"{about} ends in an answer")
         path = [each for each in new.path(seq) if not each.is_hidden and each.seq > self._cleared]
         asked = of_kind([word for each in path for word in each.words], "q")

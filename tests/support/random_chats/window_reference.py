@@ -50,9 +50,6 @@ class WindowReference:
     """The questions whose turns may leave out what a provider has refused."""
     may_inherit_trial: bool = False
     """Whether a failed turn may have left its trial to another."""
-    was_rebuilt: bool = False
-    has_kept: bool = False
-    """Whether it has the calls of a withdrawn answer."""
     is_lowered: bool = False
     """Whether a refusal has lowered the budget."""
 
