@@ -13,6 +13,7 @@ from context_node.cli.backup import restorer
 from context_node.jobs.backup.errors import BackupFailed
 from context_node.service.answers.live import drafts
 from context_node.state.api.requests import ReadWindow
+from context_node.state.apply.switches import all_pins
 from context_windows.window.items import timestamp
 from support.api.http_api import Api
 from support.api.service_calls import append, everything, history, list_ids
@@ -247,6 +248,50 @@ async def test_what_was_overwritten_later_comes_from_the_backup_or_is_left_out(
         assert (seen["metadata"], support, inexact) == ({"user": "ann"}, LATE, (1, ["support"]))
         assert [one["content"] for one in seen["window"]] == ["one", "two", "three", "four", "five"]
         assert "In 1 contexts" in result["not_rewound"]
+
+
+@pytest.mark.parametrize("limit", [2, 50])
+async def test_pins_are_those_of_the_target_time(tmp_path: Path, dsn: str, limit: int) -> None:
+    folder(tmp_path / "backups")
+    async with original(tmp_path, dsn) as (old, app):
+        await app.call(
+            "PUT", "chat", {"policy": {"strategy": "last_n", "config": {"limit": limit}}}
+        )
+        await app.talk("chat", *(f"message {seq}" for seq in range(1, 11)))
+        for seq in 3, 5:
+            await app.call("PUT", f"chat/messages/{seq}/pin")
+        target = await moment()
+        for method, seq in ("DELETE", 3), ("PUT", 7), ("DELETE", 5), ("PUT", 5):
+            await app.call(method, f"chat/messages/{seq}/pin")
+        await all_archived(old, dsn)
+
+    async with running(tmp_path / "new", now_ms) as new:
+        result = await recover(new.service, dsn, tmp_path, "--target-time", target)
+        assert all_pins(new.node.shards.replica_for("chat").context("chat")) == {3, 5}
+    assert result["inexact_contexts"] == 0
+
+
+async def test_no_retention_that_was_shortened_later_purges_a_chat_without_a_backup(
+    tmp_path: Path, dsn: str
+) -> None:
+    async def keep_for(app: App, retention: str) -> None:
+        await app.call("PUT", "chat", {"retention": retention})
+        policy = {"strategy": "last_n", "retention": retention}
+        assert (await app.api.call("PUT", "/v1/policies/support", policy)).status < 300
+
+    folder(tmp_path / "backups")
+    async with original(tmp_path, dsn) as (old, app):
+        await keep_for(app, "90d")
+        target = await moment()
+        for retention in "9d", "1h":
+            await keep_for(app, retention)
+        await all_archived(old, dsn)
+
+    async with running(tmp_path / "new", now_ms) as new, http_api(new.service) as api:
+        result = await recover(new.service, dsn, tmp_path, "--target-time", target)
+        assert (await App(api).call("GET", "chat"))["retention"] == "90d"
+        assert (await api.get("/v1/policies/support")).json["retention"] == "forever"
+    assert (result["inexact_contexts"], result["inexact_policies"]) == (0, ["support"])
 
 
 async def test_an_answer_that_was_streaming_keeps_only_its_place(tmp_path: Path, dsn: str) -> None:

@@ -9,8 +9,8 @@ from context_windows.window.items import timestamp
 POLICIES_NAMED_MAX = 10
 
 ALWAYS_LATER = (
-    "Pins, read marks and opt-outs of memory are the latest ones, and the usage of accounts has"
-    " the whole quarter of an hour."
+    "Read marks and opt-outs of memory are the latest ones, and the usage of accounts has the"
+    " whole quarter of an hour."
 )
 
 
@@ -84,6 +84,6 @@ def _not_rewound(more: Extended, *, undoes_erasures: bool) -> str:
     if more.inexact_policies:
         sentences.append(
             f"{len(more.inexact_policies):,} policies were changed later, and have the backup's"
-            " settings, or else the latest."
+            " settings, or else the latest. A retention that may be a later one is now `forever`."
         )
     return " ".join([*sentences, ALWAYS_LATER])

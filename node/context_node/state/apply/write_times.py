@@ -16,6 +16,7 @@ from context_node.state.shard.commands import (
     AppendMessages,
     ContextCommand,
     FinishLoad,
+    PinMessage,
     RewriteWindow,
 )
 from context_node.state.shard.context import Config, Context, ContextMeta
@@ -81,7 +82,12 @@ def note_writes(state: ShardState, command: ContextCommand, before: Before | Non
         found += [*_changed(before.parts, now), *_patched(state, context, before.revision)]
     if type(command) is RewriteWindow:
         found += [(part, True) for part in _new_summaries(context)]
+    if type(command) is PinMessage:
+        found.append((parts.pin_part(command.seq), command.pinned))
     changes = [Change(part, state.clock_ms, is_new) for part, is_new in found]
+    if (old := before.parts.config).retention != meta.config.retention:
+        former = old.retention, old.retention_floor
+        changes.append(Change(parts.RETENTION, state.clock_ms, not old.retention, former))
     has_moved = (meta.version, meta.chosen_seq) != (before.version, before.chosen_seq)
     if has_moved and not (type(command) is AppendMessages and meta.chosen_seq == meta.last_seq):
         versions = [VersionTime(meta.version, state.clock_ms, meta.chosen_seq)]
@@ -108,8 +114,6 @@ def _changed(old: _Parts, new: _Parts) -> Iterator[tuple[int, bool]]:
     """Yield each part that differs, and whether it is new."""
     if old.status != new.status:
         yield parts.STATUS, False
-    if old.config.retention != new.config.retention:
-        yield parts.RETENTION, not old.config.retention
     if _settings(old) != _settings(new):
         yield parts.SETTINGS, False
     if old.preamble != new.preamble:

@@ -1,7 +1,8 @@
 """Records when the parts of a context were written that have no time of their own.
 
 The archive has only the latest state of a context. With this record, a recovery to an earlier time
-can tell which parts of that state are newer. It holds no values, and names only as checksums.
+can tell which parts of that state are newer. It holds names only as checksums, and no values
+except former retentions.
 """
 
 from typing import Final
@@ -26,6 +27,8 @@ class Change(msgspec.Struct, frozen=True, gc=False, array_like=True):
     at_ms: int
     is_new: bool
     """Whether the part was absent until then."""
+    former_retention: tuple[str, str | None] | None = None
+    """For `RETENTION`: the retention until then, and its floor. A wrong guess would purge chats."""
 
 
 class VersionTime(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -62,6 +65,11 @@ def own_part(user: str, name: str) -> int:
 
 def patched_part(seq: int) -> int:
     return crc32(b"patched %d" % seq)
+
+
+def pin_part(seq: int) -> int:
+    """Its change is new if it has pinned the message."""
+    return crc32(b"pin %d" % seq)
 
 
 def summary_part(first_seq: int, last_seq: int) -> int:

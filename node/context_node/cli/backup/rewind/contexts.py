@@ -85,8 +85,8 @@ async def rewind(
         is_rebuilt=is_rebuilt,
     )
     await _find_preview(archive, context)
-    flags = fields.flag_parts(latest.meta)
-    return Rewound(context, timeline.is_exact(backed_up.meta if backed_up else None, flags))
+    recorded = fields.recorded_parts(latest.meta, timeline)
+    return Rewound(context, timeline.is_exact(backed_up.meta if backed_up else None, recorded))
 
 
 def _rewind_settings(

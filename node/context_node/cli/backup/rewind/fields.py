@@ -21,10 +21,11 @@ from context_node.state.shard.titles import GENERATED, TYPED
 from context_windows.messages.parts import encode_json
 
 
-def flag_parts(meta: ContextMeta) -> list[int]:
-    """Return the parts with two values, which the number of their changes winds back."""
+def recorded_parts(meta: ContextMeta, timeline: Timeline) -> list[int]:
+    """Return the parts whose earlier values follow from the record of their changes alone."""
     members = member_fields(msgspec.json.decode(meta.shown_metadata))
-    return [parts.STATUS, *map(parts.metadata_part, members)]
+    pins = map(parts.pin_part, timeline.former_pins(meta.last_seq))
+    return [parts.STATUS, parts.RETENTION, *map(parts.metadata_part, members), *pins]
 
 
 def rewind_status(meta: ContextMeta, timeline: Timeline, backed_up: BackedUp | None) -> None:
@@ -80,12 +81,14 @@ def rewound_patches(
 
 
 def rewind_settings(meta: ContextMeta, timeline: Timeline, backed_up: BackedUp | None) -> None:
-    """Without a backup, the latest settings stay, because a context cannot do without any."""
+    """Without a backup, the latest settings stay, because a context cannot do without any. Only the
+    retention is known from the record."""
     retention, age = meta.config, timeline.age(parts.RETENTION)
     if backed_up is not None and age != "unchanged":
         retention = backed_up.meta.config
-    if age == "added":
-        retention = replace(retention, retention="", retention_floor=None)
+    # An incomplete record has only the oldest value that it knows, so the backup comes first.
+    if (former := timeline.former_retention) and (timeline.is_complete or backed_up is None):
+        retention = replace(retention, retention=former[0], retention_floor=former[1])
     if backed_up is not None and timeline.age(parts.SETTINGS) != "unchanged":
         older = backed_up.meta
         if older.config.tokenizer != meta.config.tokenizer:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from context_node.state.shard.commands import PolicyRecord
+from context_node.state.shard.retention import FOREVER
 
 
 class RewoundPolicies(NamedTuple):
@@ -20,7 +21,7 @@ def rewind_policies(
     """Return the archive's policies as of the target time, except those that the backup has so.
 
     A policy that was changed later, and that the backup lacks, keeps its latest settings, because
-    its contexts cannot do without it.
+    its contexts cannot do without it. If its retention may be a later one, it purges nothing.
     """
     older, result = {record.name: record for record in backed_up}, RewoundPolicies([], [])
     for record in archived:
@@ -39,4 +40,6 @@ def rewind_policies(
 
 def _as_it_was_used(record: PolicyRecord, target_ms: int) -> PolicyRecord:
     is_default = record.default or record.default_until_ms > target_ms
+    if record.retention and record.retention_since_ms > target_ms:
+        record = replace(record, retention=FOREVER)
     return replace(record, deleted=False, is_withdrawn=False, default=is_default)

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import Literal
 
 from context_node.state.shard.context import ContextMeta
-from context_node.state.shard.write_times import Change, WriteTimes
+from context_node.state.shard.write_times import RETENTION, Change, WriteTimes, pin_part
 
 Age = Literal["unchanged", "added", "overwritten", "unknown"]
 """What has happened to a part since the target time."""
@@ -36,6 +36,17 @@ class Timeline:
         """Whether a part with two possible values had the other one at the target time."""
         return self.is_complete and len(self.later.get(part, ())) % 2 == 1
 
+    @property
+    def former_retention(self) -> tuple[str, str | None] | None:
+        """The retention and its floor before the first later change, if there is one."""
+        return self.later[RETENTION][0].former_retention if RETENTION in self.later else None
+
+    def former_pins(self, last_seq: int) -> dict[int, bool]:
+        """Return for each message that was pinned or unpinned later whether it had a pin before."""
+        seqs = range(1, last_seq + 1) if self.later else ()
+        changes = ((seq, self.later.get(pin_part(seq))) for seq in seqs)
+        return {seq: not later[0].is_new for seq, later in changes if later}
+
     def written_since(self, backed_up: ContextMeta) -> set[int] | None:
         """Return the parts that were written between a backup and the target time, or None if the
         record does not reach back to the backup."""
@@ -44,10 +55,11 @@ class Timeline:
             return None
         return {change.part for change in self.earlier if change not in known.changes}
 
-    def is_exact(self, backed_up: ContextMeta | None, flags: Collection[int]) -> bool:
-        """Whether each part's value at the target time is known. `flags` have two values."""
+    def is_exact(self, backed_up: ContextMeta | None, recorded: Collection[int]) -> bool:
+        """Whether each part's value at the target time is known. `recorded` parts need no
+        backup."""
         overwritten = {part for part in self.later if self.age(part) == "overwritten"}
-        if not (overwritten := overwritten.difference(flags)):
+        if not (overwritten := overwritten.difference(recorded)):
             return self.is_complete
         between = None if backed_up is None else self.written_since(backed_up)
         return self.is_complete and between is not None and not overwritten & between

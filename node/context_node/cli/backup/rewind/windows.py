@@ -9,6 +9,7 @@ from context_node.cli.backup.rewind.history import HistoryCut
 from context_node.cli.backup.rewind.timeline import Timeline
 from context_node.jobs.backup.copies import meta_upto
 from context_node.state.api.usage import add_usage
+from context_node.state.apply.switches import pinned_seqs
 from context_node.state.shard.branches import Branch
 from context_node.state.shard.context import ContextMeta, Preview
 from context_node.state.shard.hiding import Hidden, Hiding, without_derived
@@ -21,7 +22,7 @@ from context_windows.window.extents import (
     Unchanged,
     held_ranges,
 )
-from context_windows.window.ranges import merged, without
+from context_windows.window.ranges import Range, merged, without
 
 
 def version_at(cut: HistoryCut, timeline: Timeline) -> int:
@@ -69,17 +70,21 @@ def rebuild_basis(
     """
     empty = merged([(seq, seq) for seq in cut.empty_seqs])
     visible, kept = Branch(without(meta.visible().ranges, empty)), list[Extent]()
+    former = timeline.former_pins(cut.last_seq)
+    latest_pins = {*meta.tree.pins, *pinned_seqs(extents)}
+    all_pins = {seq for seq in {*latest_pins, *former} if former.get(seq, True)}
     for extent in extents:
         match extent:
             case Unchanged(first, last):
-                kept += [Unchanged(*each) for each in visible.between(first, last)]
+                kept += _with_pins(visible.between(first, last), all_pins)
             case Edited(seq) if seq in visible:
-                kept.append(_pinned(seq) if extent.pinned else Unchanged(seq, seq))
+                kept += _with_pins([(seq, seq)], all_pins)
             case Listed():
                 kept += extent.with_entries(lambda entry: entry.seq in visible)
     held = Branch(held_ranges(kept))
-    pins = [seq for seq in meta.tree.pins if seq in visible and seq not in held]
-    meta.tree = replace(meta.tree, pins=tuple(seq for seq in meta.tree.pins if seq not in visible))
+    outside = sorted(all_pins.intersection({*meta.tree.pins, *former}))
+    pins = [seq for seq in outside if seq in visible and seq not in held]
+    meta.tree = replace(meta.tree, pins=tuple(seq for seq in outside if seq not in visible))
     prompt = [seq for seq in cut.prompt_seqs if seq in visible and seq not in held]
     return [
         *[Unchanged(seq, seq) for seq in prompt if seq not in pins],
@@ -148,6 +153,15 @@ def _usable_summaries(meta: ContextMeta, extents: list[Extent]) -> list[Summary]
     harmless, _ = without_derived(extents, meta.hidden())
     summaries = [each for each in harmless if type(each) is Summary]
     return [each for each in summaries if not each.last or each.last in meta.branch]
+
+
+def _with_pins(ranges: list[Range], pins: set[int]) -> list[Extent]:
+    """Return the extents for some messages, in their order."""
+    inside = sorted(seq for seq in pins if seq in Branch(ranges))
+    others = without(ranges, merged([(seq, seq) for seq in inside]))
+    by_seq: dict[int, Extent] = {first: Unchanged(first, last) for first, last in others}
+    by_seq |= {seq: _pinned(seq) for seq in inside}
+    return [by_seq[seq] for seq in sorted(by_seq)]
 
 
 def _pinned(seq: int) -> Edited:
