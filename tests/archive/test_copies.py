@@ -18,6 +18,7 @@ from context_node.jobs.archive import archiver, owners
 from context_node.jobs.backup.destination import VERSIONS_PROBE, open_destination
 from context_node.state.api.errors import Unavailable
 from context_node.state.api.requests import Append, PatchMetadata
+from context_node.state.shard.accounts import QUARTER_MS, Counts, UsageRow
 from context_node.state.shard.audit import Actor
 from context_windows.window.items import timestamp
 from support.api.http_api import Api
@@ -306,6 +307,57 @@ async def test_a_late_replacement_repeats_what_the_original_has_erased_since_the
     async with cluster(tmp_path / "new", dsn, shards=3) as new:
         await new.archived()
         assert (await new.service.reads.get_context("shared")).members == ["eve", "bob"]
+
+
+async def test_a_late_replacement_erases_the_usage_that_the_original_has_erased(
+    tmp_path: Path, dsn: str
+) -> None:
+    async def book(one: Cluster, user: str, quarter: int) -> None:
+        row = UsageRow(0, 1, "", user, "acme", quarter, "m", Counts(1))
+        await one.service.account_sums.restore_usage(0, [row], False)
+
+    present = now_ms() // QUARTER_MS
+    async with cluster(tmp_path / "old", dsn) as old:
+        for user in "ann", "bob":
+            await book(old, user, present - 1)
+        await old.run("backup", "create", tmp_path / "backups")
+        await old.archived()
+        async with cluster(tmp_path / "new", dsn) as new:
+            await new.run("backup", "restore", tmp_path / "backups")
+            await book(new, "ann", present + 2)
+        await old.api.call("POST", "/v1/erasures", {"metadata": {"user": "ann"}})
+        await old.archived()
+
+    async with cluster(tmp_path / "new", dsn) as new:
+        await new.run("cluster", "replace", old.id)
+        await new.archived()
+        quarters = [row.quarter async for row in new.service.account_sums.of_user("", "ann")]
+        assert quarters == [present + 2]
+    found = await query(dsn, "SELECT DISTINCT user_id, quarter FROM contextstore.account_ledger")
+    assert sorted(map(tuple, found)) == [("ann", present + 2), ("bob", present - 1)]
+
+
+async def test_a_copy_that_finds_the_originals_destination_empty_spoils_no_recovery(
+    tmp_path: Path, dsn: str
+) -> None:
+    backups = tmp_path / "backups"
+    async with cluster(tmp_path / "production", dsn) as production:
+        await production.set_site("production")
+        await append(production.service, "chat", "Hello")
+        await production.archived()
+
+    async with cluster(tmp_path / "copy", dsn) as copy:
+        await copy.run("backup", "restore", "--site=staging")
+        await copy.service.writes.purge_context("chat")
+        await copy.run("backup", "create", backups)
+
+        async with cluster(tmp_path / "new", dsn) as new:
+            assert "only a copy" in await new.run("backup", "restore", backups, code=2)
+            await new.run("backup", "restore", backups, "--site=production")
+            assert await new.texts("chat") == ["Hello"]
+            await new.run("backup", "erasures", backups)
+
+        assert (await copy.run("backup", "create", backups, "--json", code=2))["is_copy"]
 
 
 async def test_a_replacement_repeats_the_erasures_that_its_restore_could_not_see(

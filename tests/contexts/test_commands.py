@@ -264,8 +264,8 @@ GOLDEN: list[tuple[Command, str]] = [
         "95a773686172652f31a16301940102030493a2743aa16ba176",
     ),
     (
-        EraseUsage(1, Erased("p", "a", "u"), Actor()),
-        "94ad75736167652d65726173652f310193a170a161a17595a0a0a0a0a772657175657374",
+        EraseUsage(1, Erased("p", "a", "u", 2), Actor()),
+        "94ad75736167652d65726173652f310194a170a161a1750295a0a0a0a0a772657175657374",
     ),
     (
         RestoreUsage(1, [UsageRow(0, 1, "p", "u", "a", 2, "m", Counts(*range(8)))], True),

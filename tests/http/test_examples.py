@@ -27,6 +27,7 @@ BINARY = {
     "restoreAudit",
     "restoreUsage",
     "repeatErasures",
+    "repeatSavedErasures",
     "getFile",
 }
 """Only the commands of `contextstore` can write their bodies, and a file is too long."""

@@ -375,6 +375,28 @@ async def test_a_restore_that_repeats_a_purge_closes_its_links_again(
         assert await new.ids() == {"link"} and await open_links(new) == set()
 
 
+async def test_a_restore_closes_the_links_of_a_chat_that_was_deleted_during_the_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(closings, "FINISH_S", 0.05)
+    monkeypatch.setattr(creation, "NICENESS", 0)
+    async with served(tmp_path / "old") as old, served(tmp_path / "new", old.clock) as new:
+        await shared_chat(old)
+        await old.chat("archived", SECRET, metadata=ANN)
+        await share(old, "archived", "kept")
+        await delete(old, "archived", "?keep_forks=true")
+        fail_at(old, monkeypatch, "link")
+        assert (await old.api.call("DELETE", "/v1/contexts/chat")).status == 503
+        await command(old, "backup", "create", tmp_path / "backups")
+
+        await command(new, "backup", "restore", tmp_path / "backups")
+        await until(lambda: not tasks(new), "the task to end")
+
+        assert await open_links(new) == {"kept"}
+        await restore(new, "chat")
+        assert await open_links(new) == {"kept", "link"}
+
+
 async def test_the_upgrade_step_closes_the_links_of_chats_that_were_deleted_before(
     tmp_path: Path,
 ) -> None:

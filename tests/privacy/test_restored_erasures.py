@@ -16,12 +16,15 @@ from context_node.cli.backup import creation, restorer
 from context_node.cli.commands import main
 from context_node.jobs.backup import erasures
 from context_node.jobs.backup.errors import BackupFailed
-from context_node.service.transfer import backups
+from context_node.service.transfer import backups, missed_erasures
 from context_node.state.api.errors import Unavailable
+from context_node.state.shard.accounts import QUARTER_MS
 from context_node.state.shard.audit import NO_ACTOR, Actor, AuditEvent, AuditFilter
 from context_node.storage.databases import audit
 from contextstore import AsyncStore, ContextStoreError
+from support.api.account_calls import answered, used
 from support.api.service_calls import history
+from support.api.turn_calls import Talk
 from support.disks.restored_shard import parts, talk
 from support.nodes.in_process import Clock, Served, served
 
@@ -90,6 +93,41 @@ async def test_the_audit_trail_survives_two_restores_and_an_interruption(
         await run(third, "restore", tmp_path / "two")
         assert await trail(third) == both and len(both) == len(expected[0]) + 3
         assert await third.ids() == {"chat-2", "chat-4"}
+
+
+@pytest.mark.parametrize("verb", ["create", "erasures"])
+async def test_a_late_replacement_without_an_archive_repeats_the_saved_erasures_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, verb: str
+) -> None:
+    monkeypatch.setattr(missed_erasures, "CONTEXTS_PER_CALL", 2)
+    folder, clock = tmp_path / "backups", Clock()
+    async with served(tmp_path / "a", clock) as old, served(tmp_path / "b", clock, shards=1) as new:
+        for name in "edited", "kept", "purged", "shared":
+            await old.chat(name, "secret")
+        await old.node.service.memberships.change("shared", ["bob"], [])
+        await answered(Talk(old, "shared"), "mine", user="bob")
+        await run(old, "create", folder)
+        clock.now_ms += 1_000
+        await run(new, "restore", folder)
+        await old.purge("purged")
+        await old.ask("DELETE", "/contexts/edited/messages/1")
+        await old.ask("POST", "/erasures", {"metadata": {"user": "bob"}})
+        await run(old, "erasures", folder)
+
+        clock.now_ms += QUARTER_MS
+        await answered(Talk(new, "later"), "again", user="bob")
+        await new.ask("POST", "/cluster/replace", {"cluster_id": old.node.node.store.cluster_id})
+        await run(new, verb, folder)
+
+        service = new.node.service
+        assert await new.ids() == {"edited", "kept", "later", "shared"}
+        assert (await history(service, "edited"))[0]["parts"] == []
+        assert not (await service.reads.get_context("shared")).members
+        assert await used(new, "user") == {"bob": (1, 110)}
+        assert await used(new, "account") == {"acme": (2, 220)}
+        await service.memberships.change("shared", ["bob"], [])
+        await run(new, verb, folder)
+        assert (await service.reads.get_context("shared")).members == ["bob"]
 
 
 @pytest.mark.slow

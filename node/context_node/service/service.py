@@ -387,6 +387,8 @@ class Service:
             lineages=self.lineages,
         )
         self.missed_erasures = MissedErasures(
+            **common,
+            account_sums=self.account_sums,
             lineages=self.lineages,
             histories=histories,
             writes=self.writes,

@@ -167,7 +167,15 @@ def is_empty(query: Query) -> bool:
 def has_rows(query: Query, erased: Erased) -> bool:
     """Whether an erasure would find anything."""
     wanted, values = _erased_rows(erased)
+    if erased.end is not None:
+        wanted += f" AND span=1 AND quarter<{erased.end:d}"
     return bool(query(f"SELECT 1 FROM account_usage WHERE {wanted} LIMIT 1", values))
+
+
+def payers(query: Query) -> list[tuple[str, str, str]]:
+    """Return each (tenant, user, account) that has sums. An account's total has an empty user."""
+    daily = f"account_usage WHERE is_total IN (0, 1) AND span={DAY_QUARTERS}"
+    return query(f"SELECT DISTINCT tenant, user, account FROM {daily}", ())
 
 
 def quarters_from(query: Query, first: int, limit: int) -> list[UsageRow]:
@@ -240,7 +248,12 @@ def _restore(connection: apsw.Connection, command: RestoreUsage) -> None:
 
 def _erase(connection: apsw.Connection, erased: Erased) -> None:
     wanted, values = _erased_rows(erased)
+    staying = []
+    if erased.end is not None:  # They are added again, because one may share the row of its day.
+        later = f"SELECT * FROM account_usage WHERE {wanted} AND span=1 AND quarter>={erased.end:d}"
+        staying = [decode_row(row) for row in connection.execute(later, values)]
     connection.execute(f"DELETE FROM account_usage WHERE {wanted}", values)
+    add_rows(connection, staying)
 
 
 def _erased_rows(erased: Erased) -> tuple[str, tuple[str | int, ...]]:

@@ -292,6 +292,7 @@ class LargestRequests:
         sums = [UsageRow(0, 1, "", "u" * 1_000, "a", n, "m", Counts(1)) for n in range(PART_ROWS)]
         add("restoreUsage", "", "restore", body=rows((0, sums, True)))
         add("restoreAudit", "", "restore", body=rows((0, "backup", PART_EVENTS, 0, events)))
+        add("repeatSavedErasures", "", "restore", body=rows((0, "", events * 40)))
         add("cancelRestore", "", "restore")
         return cases
 

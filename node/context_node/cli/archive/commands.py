@@ -242,7 +242,7 @@ async def _known_erasures(archive: ArchiveReader, destination_url: str | None) -
     if destination_url is not None:
         try:
             destination = open_destination(destination_url, os.environ)
-            await load_erasures(destination, known, [archive.cluster_id])
+            await load_erasures(destination, known, archive.cluster_id, [archive.cluster_id])
         except BackupError as error:
             raise CannotStart(str(error)) from None
     return known

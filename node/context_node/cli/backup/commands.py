@@ -390,6 +390,7 @@ async def erasures_command(
                 source = NodeSource(client, site)
                 origin = await source.origin()
                 destination = open_destination(destination_url, os.environ, create=True)
+                await source.repeat_missed_erasures(destination, origin)
                 count = await save_erasures(destination, source, origin, warn)
     result: dict[str, object] = {"erasures": count}
     sentence = f"Saved {count:,} new records of erasures."

@@ -25,13 +25,14 @@ from context_node.jobs.archive.reader import ArchiveReader
 from context_node.jobs.backup import pages
 from context_node.jobs.backup.creation import Creation, NameTaken, Progress
 from context_node.jobs.backup.destination import Destination, open_destination
-from context_node.jobs.backup.erasures import save_erasures
+from context_node.jobs.backup.erasures import missed_erasures, save_erasures
 from context_node.jobs.backup.errors import BackupError, BackupFailed, BackupRefused
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.offline.repair import ReadArchive, read_file_page
 from context_node.jobs.backup.offline.survivors import Survivors, open_survivors
 from context_node.jobs.backup.pages import BackupInput, Origin, Query
 from context_node.server.exits import CannotStart
+from context_node.state.shard.audit import AuditEvent
 from context_node.state.shard.cluster_state import ClusterState
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.lineage import Lineage
@@ -43,6 +44,7 @@ from context_node.storage.sqlite import connect
 from contextstore import AsyncStore, ContextStoreError, ServerError, Unavailable
 
 PATH = "/v1/cluster/backup"
+ERASURES_PATH = "/v1/cluster/restore/erasures"
 MSGPACK = "application/msgpack"
 NICENESS = 10
 """How far a backup lowers its CPU priority. It often shares a machine with a node, whose requests
@@ -70,6 +72,21 @@ class NodeSource:
         body = msgspec.msgpack.encode((shard, query, index_min))
         with node_errors():
             return bytes(await self._client.request("POST", PATH, body, content_type=MSGPACK))
+
+    async def repeat_missed_erasures(self, destination: Destination, origin: Origin) -> None:
+        """Let a replacement erase what its original has erased since the restore. Call this before
+        anything is saved, because the first save marks it as done."""
+        async for events in missed_erasures(destination, origin):
+            for shard in range(origin.shards):
+                after = await self._repeat_erasures(shard, "", events)
+                while after:
+                    after = await self._repeat_erasures(shard, after, events)
+
+    async def _repeat_erasures(self, shard: int, after: str, events: list[AuditEvent]) -> str:
+        body = msgspec.msgpack.encode((shard, after, events))
+        with node_errors():
+            found = await self._client.request("POST", ERASURES_PATH, body, content_type=MSGPACK)
+        return str(found["after"])
 
     async def note(self, manifest: Manifest) -> None:
         """Tell the cluster that a backup is complete, so that its status shows the backup."""
@@ -146,6 +163,7 @@ class BackupRequest:
                 source = NodeSource(client, site)
                 origin = await source.origin()
                 destination = open_destination(self.destination_url, os.environ, create=True)
+                await source.repeat_missed_erasures(destination, origin)
                 try:
                     manifest = await self._create(destination, source, origin, self.is_full)
                 except NameTaken as error:

@@ -23,7 +23,6 @@ from context_node.jobs.backup.catalog import (
     check_backup,
     list_entries,
 )
-from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.erasures import (
     KnownErasures,
     group_events,
@@ -33,7 +32,7 @@ from context_node.jobs.backup.erasures import (
 )
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.format import Manifest
-from context_node.jobs.backup.resharding import RestorePlan, plan_restore
+from context_node.jobs.backup.resharding import Repeats, RestorePlan, plan_restore
 from context_node.jobs.backup.usage_rows import RestoredUsage
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
@@ -98,7 +97,7 @@ async def restore_cluster(
         manifest=manifest,
         undoes_erasures=undoes,
     )
-    known = await _erasures(client, request, sources.destination, archive)
+    known = await _erasures(client, request, sources, archive)
     if archive is None or sources.rows is None:
         return await _load(client, request, sources, found, lineage, known, None)
     extension = Extension(archive, sources, known, request.target_ms, undoes_erasures=undoes)
@@ -133,9 +132,11 @@ async def _load(
     if plan is not None:
         last_parts = await _send_rows(client, plan, request, found)
         # Before the archive's contexts, of which one may have the id of a purged one.
-        await _repeat_erasures(client, sources.id, plan)
+        await _repeat(client, sources.id, plan.erasures)
     if extension is not None and is_closed:
         await extension.run(client, quiet=quiet)
+    if plan is not None and is_closed:  # After the archive, which may have undone a deletion.
+        await _repeat(client, sources.id, plan.deletions)
     if is_closed:  # No shard opens before the sums are complete.
         with closing(RestoredUsage(shards, known)) as usage:
             if plan is not None:
@@ -168,7 +169,7 @@ async def cancel_restore(client: AsyncStore, *, quiet: bool) -> bool:
 async def _erasures(
     client: AsyncStore,
     request: RestoreRequest,
-    destination: Destination | None,
+    sources: Sources,
     archive: ArchiveReader | None,
 ) -> KnownErasures:
     """Find out which contexts and messages were ever erased, so that a restore does not bring them
@@ -177,12 +178,11 @@ async def _erasures(
     if not request.repeats_erasures and request.target_ms is None:
         return KnownErasures()
     known = KnownErasures(None if request.repeats_erasures else request.target_ms)
-    if destination is not None:
+    if (destination := sources.destination) is not None:
         entries = await list_entries(destination)
         clusters = {entry.manifest.cluster_id for entry in entries if entry.manifest}
-        await load_erasures(
-            destination, known, clusters.union(archive.cluster_ids if archive else ())
-        )
+        clusters.update(archive.cluster_ids if archive else ())
+        await load_erasures(destination, known, sources.cluster_id, clusters)
     # The target may be the very cluster that erased the data, and may not have saved that yet.
     source = NodeSource(client)
     origin = await source.origin()
@@ -270,8 +270,8 @@ async def _send_rows(
     return last_parts
 
 
-async def _repeat_erasures(client: AsyncStore, restore_id: str, plan: RestorePlan) -> None:
-    for shard, some in sorted(plan.erasures.items()):
+async def _repeat(client: AsyncStore, restore_id: str, by_shard: Repeats) -> None:
+    for shard, some in sorted(by_shard.items()):
         for first in range(0, len(some), ERASURES_AT_ONCE):
             body = shard, restore_id, some[first : first + ERASURES_AT_ONCE]
             await _request(client, "PATCH", body)

@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from context_node.cli.archive.uploader import ContextFailed, archived_record
 from context_node.cli.remote.lineage import Claim
+from context_node.jobs.archive import owners
 from context_node.jobs.archive.reader import ArchiveReader, OwnerRows
 from context_node.jobs.backup.catalog import checked_entries, find_backup
+from context_node.jobs.backup.clusters import newer, read_lineages
 from context_node.jobs.backup.destination import Destination, NoFolder, open_destination
 from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.format import Manifest
@@ -19,6 +21,7 @@ from context_node.jobs.backup.resharding import (
     restore_id,
     restore_name,
 )
+from context_node.state.shard.lineage import Lineage
 from context_node.state.shard.loads import ClusterRestore
 from context_windows.window.items import timestamp
 
@@ -84,6 +87,10 @@ async def choose_sources(
         is_alone = backup_id_in(begun) == ARCHIVE_ALONE and request.name is None
         is_resumed = is_alone and cluster_id_in(begun) in archive.cluster_ids
     manifest = None if is_resumed else await _backup(request, destination, begun)
+    if manifest and destination and archive and rows and request.name is None and not begun:
+        site = request.claim.site or (origin.lineage or Lineage()).site
+        if await _means_original(destination, manifest, archive, site):
+            manifest = None
 
     if manifest is not None:
         return _with_backup(request, destination, manifest, archive, rows, begun)
@@ -164,6 +171,24 @@ async def _backup(
     if any(entry.has_ended_by(target_ms) for entry in await checked_entries(destination)):
         return await find_backup(destination, None, target_ms)
     return None
+
+
+async def _means_original(
+    destination: Destination, manifest: Manifest, archive: ArchiveReader, site: str
+) -> bool:
+    """Whether to leave out the newest backup, because only a copy of the archive's owner has made
+    it. Raises `BackupRefused` if the site does not tell which of the two is to be restored."""
+    known = await read_lineages(destination)
+    lineage = newer(manifest.lineage or Lineage(), known.get(manifest.cluster_id))
+    if not lineage.is_copy_of(archive.cluster_id) or (site and site == lineage.site):
+        return False
+    if site and site == owners.lineage_in(archive.meta).site:
+        return True
+    raise BackupRefused(
+        f"Backup {manifest.name} is of cluster {manifest.cluster_id}, which is only a copy of the"
+        f" archive's cluster {archive.cluster_id}. To restore the copy, name the backup. To recover"
+        " the original from its archive alone, leave out the destination."
+    )
 
 
 def _with_backup(

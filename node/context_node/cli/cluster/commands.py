@@ -547,8 +547,9 @@ async def replace_original(admin: AdminClient, cluster_id: str, force: bool) -> 
     After this command it carries them on, and its erasures reach both. It takes the archive once
     the original has been silent for 30 seconds. `cluster status` shows the original's ID.
 
-    With the archive, the copy learns what the original has erased since the restore, and erases
-    that too. It does not get the original's later writes.
+    The copy learns what the original has erased since the restore, and erases that too: when it
+    takes the archive, or with its first `backup create` or `backup erasures` in the original's
+    destination. It does not get the original's later writes.
 
     Example:
 
@@ -558,7 +559,8 @@ async def replace_original(admin: AdminClient, cluster_id: str, force: bool) -> 
     await admin.replace(cluster_id, force=force)
     click.echo(
         f"This cluster now replaces cluster {cluster_id}. If that cluster has served since the"
-        " restore, its later writes are missing here."
+        " restore, its later writes are missing here. Without an archive, run `contextstore backup"
+        " erasures DESTINATION` now, which repeats that cluster's later erasures."
     )
 
 

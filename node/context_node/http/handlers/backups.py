@@ -12,7 +12,7 @@ from aiohttp import web
 from context_node.http.calls import Call, valid_id
 from context_node.http.routing import ADMIN, CONTEXT, MSGPACK, Routes
 from context_node.http.schema.bodies import BackupBody, ReplaceBody, SiteBody
-from context_node.jobs.backup.erasures import PART_EVENTS
+from context_node.jobs.backup.erasures import FILE_EVENTS, PART_EVENTS
 from context_node.jobs.backup.pages import Origin, PageRequest
 from context_node.jobs.backup.usage_rows import PART_ROWS
 from context_node.state.api.errors import InvalidRequest
@@ -41,10 +41,19 @@ because the cluster that made the backup has already validated them."""
 
 Erasures = Annotated[list[tuple[str, int | str]], msgspec.Meta(max_length=1_000)]
 Events = Annotated[list[AuditEvent], msgspec.Meta(max_length=PART_EVENTS)]
+SavedEvents = Annotated[list[AuditEvent], msgspec.Meta(max_length=FILE_EVENTS)]
 UsageRows = Annotated[list[UsageRow], msgspec.Meta(max_length=PART_ROWS)]
 USAGE_BYTES_MAX = PART_ROWS * 8192
 EVENTS_BYTES_MAX = PART_EVENTS * 2048
 YEAR_10000_MS = 253_402_300_800_000
+
+
+class NextContexts(msgspec.Struct, frozen=True):
+    """Where the next request goes on in a shard."""
+
+    after: str
+    """The id of the last context that was looked at, or empty if the shard is done."""
+
 
 # Exempt, because the node paces these calls itself, and a backup must finish under load.
 backup_routes = Routes(
@@ -181,6 +190,17 @@ async def repeat_erasures(call: Call, body: tuple[int, str, Erasures]) -> None:
     await call.service.backups.repeat_erasures(*body, call.actor("restore"))
 
 
+@restore_routes.add("POST", RESTORE + "/erasures", ADMIN, is_repeated=True)
+async def repeat_saved_erasures(call: Call, body: tuple[int, str, SavedEvents]) -> NextContexts:
+    """Repeat an original's erasures in its replacement (only for the commands that back up).
+
+    The body has an internal binary format, which may change between releases. A retry is safe.
+    """
+    _check_shard(call, body[0])
+    _check_times(body[2])
+    return NextContexts(await call.service.missed_erasures.repeat_saved_erasures(*body))
+
+
 @restore_routes.add(
     "POST", RESTORE + "/audit", ADMIN, is_repeated=True, body_bytes_max=lambda _: EVENTS_BYTES_MAX
 )
@@ -194,8 +214,7 @@ async def restore_audit(call: Call, body: tuple[int, str, int, int, Events]) -> 
         raise InvalidRequest(f"The cluster has no shard {shard}.", field="body")
     if not 0 <= skipped <= total - len(events) or total > EVENTS_MAX:
         raise InvalidRequest("The positions of the events are out of range.", field="body")
-    if not all(0 <= event.at_ms < YEAR_10000_MS for event in events):
-        raise InvalidRequest("The time of an event is out of range.", field="body")
+    _check_times(events)
     await call.service.backups.restore_events(*body)
 
 
@@ -230,6 +249,12 @@ async def restore_context(
         await service.backups.recover_context(context_id, *body, call.actor("restore"))
     else:
         await service.loads.restore_context(context_id, *body, call.actor("restore"))
+
+
+def _check_times(events: list[AuditEvent]) -> None:
+    times = (at_ms for event in events for at_ms in (event.at_ms, event.reached_ms))
+    if not all(0 <= at_ms < YEAR_10000_MS for at_ms in times):
+        raise InvalidRequest("The time of an event is out of range.", field="body")
 
 
 def _check_shard(call: Call, shard: int) -> None:

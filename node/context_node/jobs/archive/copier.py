@@ -454,7 +454,9 @@ class Copier:
             led.last_erasure = events[-1].number
             for _, event in events:  # Postgres may have lost what was used since, too.
                 if event.action == ERASE_USAGE:
-                    replica.store.changed_usage.widen(event.at_ms // QUARTER_MS)
+                    # A repeated erasure has left what was used after the original one.
+                    since_ms = 0 if event.actor.cause == "restore" else event.at_ms
+                    replica.store.changed_usage.widen(since_ms // QUARTER_MS)
         return TurnResult(bool(events), len(events) == self._limits.messages)
 
     async def _copy_ledger(self, replica: Replica, led: LedShard) -> TurnResult:

@@ -38,7 +38,8 @@ async def enter(destination: Destination, cluster_id: str, lineage: Lineage) -> 
             " run `contextstore archive reclaim`, or without an archive `contextstore cluster"
             f" replace {successor} --force`."
         )
-    if recorded is None:
+    # A copy is checked each time, because it may have come here before its original.
+    if recorded is None or lineage.copy_of:
         await _check_newcomer(destination, cluster_id, lineage, known)
     if lineage != (recorded or Lineage()) and cluster_id and not lineage.is_restoring:
         await destination.put(_path(cluster_id), msgspec.json.encode(lineage))
@@ -90,7 +91,7 @@ async def _check_newcomer(
         return
     entries = await list_entries(destination)
     writers = {entry.manifest.cluster_id for entry in entries if entry.manifest}
-    if cluster_id in writers:
+    if cluster_id in writers and not lineage.copy_of:
         return  # It was restored by an earlier release, and has used the destination since.
     replaced = () if lineage.is_restoring else lineage.replaces
     owners = {other_id for other_id, other in known.items() if relatives & {*other.replaces}}

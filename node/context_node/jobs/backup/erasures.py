@@ -145,15 +145,22 @@ class KnownErasures:
         if not self._usage:
             return False
         since_ms = max(copied_at_ms, row.quarter * QUARTER_MS)
+        found = self.usage_erasures(row.tenant, None if row.is_total else row.user, row.account)
+        return any(at_ms >= since_ms for _, at_ms in found)
 
-        def prefixes(erased: Erased) -> list[str]:
-            found = self._usage.get(erased.subject, ())
-            return [prefix for prefix, at_ms in found if at_ms >= since_ms]
-
-        if row.tenant in prefixes(Erased("", account=row.account)):
-            return True
-        of_users = *prefixes(Erased("", user=row.user)), *prefixes(Erased(""))
-        return not row.is_total and row.tenant.startswith(of_users)
+    def usage_erasures(
+        self, tenant: str, user: str | None, account: str
+    ) -> Iterator[tuple[Erased, int]]:
+        """Yield the erasures that concern a user's sums in an account, each with its time. A `user`
+        of None means the account's total."""
+        of_account = Erased(tenant, account=account)
+        for prefix, at_ms in self._usage.get(of_account.subject, ()):
+            if prefix == tenant:
+                yield of_account, at_ms
+        for named in () if user is None else (user, None):
+            for prefix, at_ms in self._usage.get(Erased("", user=named).subject, ()):
+                if tenant.startswith(prefix):
+                    yield Erased(prefix, user=named), at_ms
 
     def _repeated(
         self, subject: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int
@@ -272,10 +279,10 @@ async def _save(
 
 
 async def load_erasures(
-    destination: Destination, known: KnownErasures, cluster_ids: Iterable[str] = ()
+    destination: Destination, known: KnownErasures, source_id: str, cluster_ids: Iterable[str] = ()
 ) -> None:
     """Read from backup storage which contexts and messages have been erased, and add them to
-    `known`. A restore must not bring them back.
+    `known`. A restore of the cluster `source_id` must not bring them back.
 
     Each cluster has its own folder. The folders of `cluster_ids` are read even if the storage's
     listing omits them. Raises `BackupError`.
@@ -283,9 +290,36 @@ async def load_erasures(
     listed: dict[str, set[str]] = {name: set() for name in cluster_ids if name}
     async for file in destination.files(FOLDER):
         listed.setdefault(file.path.split("/")[1], set()).add(file.path)
+    # A copy cannot recognize its original's destination while that is empty.
+    for cluster_id, lineage in (await clusters.read_lineages(destination)).items():
+        if lineage.is_copy_of(source_id):
+            listed.pop(cluster_id, None)
     for cluster_id, paths in listed.items():
         async for events in _saved_events(destination, f"{FOLDER}/{cluster_id}", paths):
             known.add(cluster_id, events)
+
+
+async def missed_erasures(
+    destination: Destination, origin: Origin
+) -> AsyncIterator[list[AuditEvent]]:
+    """Yield the erasures that a cluster's original has saved since the cluster's restore, if the
+    cluster has replaced the original only later, and has not used the destination since.
+
+    Raises `BackupError`.
+    """
+    lineage = origin.lineage or Lineage()
+    restored = lineage.restored
+    if restored is None or lineage.is_restoring or lineage.replaced_at_ms <= restored.at_ms:
+        return
+    recorded = (await clusters.read_lineages(destination)).get(origin.cluster_id, Lineage())
+    if restored.cluster_id not in set(lineage.replaces).difference(recorded.replaces):
+        return
+    for cluster_id in lineage.replaces:
+        folder = _folders(cluster_id)[0]
+        paths = {file.path async for file in destination.files(folder)}
+        async for events in _saved_events(destination, folder, paths):
+            if later := [event for event in events if event.at_ms >= lineage.missed_since_ms]:
+                yield later
 
 
 async def load_trail(

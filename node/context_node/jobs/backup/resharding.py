@@ -23,6 +23,7 @@ from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.format import BackupBatch, Manifest
 from context_node.jobs.backup.layers import read_batches, read_policies
 from context_node.jobs.backup.usage_rows import read_usage
+from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.state.shard.commands import PolicyRecord
 from context_node.state.shard.context import read_meta
 from context_node.state.shard.loads import (
@@ -50,6 +51,12 @@ WAITING_BYTES_MAX: Final = 32 << 20
 shards, requests are made smaller to stay within it."""
 
 
+DELETION: Final = -1
+"""Stands in the place of a seq for a deletion whose public forks must be closed again."""
+
+type Repeats = dict[int, list[tuple[str, int | str]]]
+
+
 @dataclass(slots=True)
 class RestorePlan:
     """A fully verified backup, ready to be restored into a cluster with `shards` shards."""
@@ -58,9 +65,12 @@ class RestorePlan:
     manifest: Manifest
     shards: int
     policies: list[PolicyRecord]
-    erasures: dict[int, list[tuple[str, int | str]]] = field(default_factory=dict)
+    erasures: Repeats = field(default_factory=dict)
     """The data that users erased after the backup was made, which the restore must erase again.
     Maps each target shard to (context id, seq) pairs, where seq 0 means the whole context."""
+    deletions: Repeats = field(default_factory=dict)
+    """The contexts that were deleted during the backup, each with `DELETION`. The backup may have
+    read their public forks before those were closed."""
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
@@ -163,6 +173,9 @@ async def plan_restore(
                 repeated: list[int | str] = [*known.of(*copy), *known.members_of(*copy)]
                 for erased in repeated:
                     plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, erased))
+            is_recent = (meta.tombstoned_at_ms or 0) >= manifest.started_at_ms - SKEW_MS
+            if is_recent and meta.ancestry.closed_forks:
+                plan.deletions.setdefault(shard_for(row.id, shards), []).append((row.id, DELETION))
             messages += meta.last_seq
             on_progress(messages)
     async for _ in read_usage(destination, manifest):

@@ -161,6 +161,19 @@ class AccountSums(Operations):
         replica = await self._stored(shard)
         return account_usage.quarters_of_user(replica.store.query, prefix, user)
 
+    async def shard_payers(self, shard: int) -> list[tuple[str, str, str]]:
+        """Return each (tenant, user, account) that has sums in a shard of this node."""
+        store = (await self._stored(shard)).store
+        if account_usage.is_empty(store.query):
+            return []
+
+        def read_all() -> list[tuple[str, str, str]]:
+            with store.reader() as reader:
+                return account_usage.payers(reader.query)
+
+        found: list[tuple[str, str, str]] = await self.worker.run(read_all)
+        return found
+
     @write(On.SHARD_LEADER)
     async def erase_shard_usage(self, shard: int, erased: Erased, actor: Actor) -> bool:
         await self.feature_level.require(ACCOUNTS_LEVEL, "Accounts")

@@ -24,7 +24,7 @@ from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_contents import is_corrupt_file
 from context_node.jobs.backup.format import versions_at
 from context_node.jobs.backup.pages import Origin
-from context_node.jobs.backup.resharding import cluster_id_in
+from context_node.jobs.backup.resharding import DELETION, cluster_id_in
 from context_node.jobs.backup.row_checks import check_policy
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.feature_level import FeatureLevel
@@ -54,7 +54,7 @@ from context_node.state.shard.accounts import RestoreUsage
 from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
 from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.state.shard.cluster_state import BackupRecord, NoteBackup
-from context_node.state.shard.commands import PolicyRecord, RestorePolicies
+from context_node.state.shard.commands import PolicyRecord, RestorePolicies, Tombstone
 from context_node.state.shard.context import read_meta
 from context_node.state.shard.lineage import Restored
 from context_node.state.shard.loads import (
@@ -361,7 +361,7 @@ class Backups(Operations):
     ) -> None:
         """Erase again what was erased after the backup was made, so that a restore does not bring
         it back. Each erasure is (context id, seq), where seq 0 means the whole context, or
-        (context id, member).
+        (context id, member). With `DELETION`, only a deleted context's public forks are closed.
 
         Call this after all shards have their data, and before they reopen to clients. Raises
         `Unprocessable` if the restore has not begun.
@@ -387,9 +387,19 @@ class Backups(Operations):
         for name, erased in erasures:
             if isinstance(erased, str):
                 await self.memberships.erase_restored(replica, name, erased, actor)
+            elif erased == DELETION:
+                await self._close_forks_again(replica, name, tenant_of(name))
             elif erased:
                 await self.withholdings.withhold_restored(replica, name, erased)
                 await self.erasures.erase_restored(replica, name, restored, erased, actor)
+
+    async def _close_forks_again(self, replica: Replica, context_id: str, tenant: str) -> None:
+        context = replica.context(context_id)
+        # No client can undo the deletion in between, because the shard is closed.
+        if context and context.meta.ancestry.closed_forks and replica.machine.restore.is_running:
+            await self.feature_level.require(ANCESTRY_LEVEL, "Closed forks")
+            deletion = Tombstone(context_id, self.now_ms(), self.rules, tenant)
+            accepted(await replica.propose(deletion))
 
     @write(On.SHARD_LEADER)
     async def restore_events(

@@ -3,6 +3,9 @@
 The original may serve for days before its copy replaces it. So each shard calls `repeat` when it
 first gets an archive, before it copies anything there. The shard records the archive only
 afterwards: a new leader starts again, and an owner that reclaims its archive repeats nothing.
+
+The original's destination has its erasures too, and only a command can read that. So the first
+backup there, or the first save of erasures, calls `repeat_saved_erasures` before it writes.
 """
 
 from contextlib import suppress
@@ -11,23 +14,31 @@ from datetime import datetime
 from typing import Final, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
+from context_node.admission.scheduler import take_turn
 from context_node.cluster.replication.replica import Replica
 from context_node.jobs.backup.erasures import ErasureRecord, KnownErasures
+from context_node.service.accounts.sums import AccountSums
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.history import HistoryReader
-from context_node.service.lookups import Tenants
+from context_node.service.lookups import Tenants, stored_replica
 from context_node.service.privacy.copies import Copies
 from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.withholdings import Withholdings
+from context_node.service.routing import On, Operations, write
 from context_node.service.transfer.lineages import Lineages
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import ContextNotFound, MessageNotFound
+from context_node.state.shard.accounts import QUARTER_MS, Erased
 from context_node.state.shard.audit import Actor, AuditEvent, member_hash, subject_hash
 from context_node.state.shard.commands import StoredMessage
 from context_node.state.shard.context import Context, ContextMeta, read_meta
 from context_node.state.shard.member_records import known_users
 from context_node.state.window.stored_items import info_decoder
+
+CONTEXTS_PER_CALL: Final = 500
+"""How many contexts one call of `repeat_saved_erasures` looks at, so that it ends in time."""
 
 _ACTOR: Final = Actor(cause="restore")
 
@@ -42,11 +53,12 @@ class InheritedArchive(Protocol):
     ) -> list[StoredMessage]: ...
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MissedErasures:
+@dataclass(kw_only=True, eq=False)
+class MissedErasures(Operations):
     """Uses the ordinary operations, so that the copy's own forks and quotes are cleaned too."""
 
     lineages: Lineages
+    account_sums: AccountSums
     histories: HistoryReader
     writes: Writes
     copies: Copies
@@ -64,21 +76,45 @@ class MissedErasures:
         lineage = await self.lineages.known()
         if (restored := lineage.restored) is None:
             return
-        since_ms = lineage.erasures_known_ms or restored.at_ms
-        events = await archive.inherited_erasures(restored.cluster_id, since_ms)
-        # Another restore's repetition has a new date, but this restore may have undone the erasure.
-        if not (events := [event for event in events if event.actor.cause != "restore"]):
+        events = await archive.inherited_erasures(restored.cluster_id, lineage.missed_since_ms)
+        if (known := _to_repeat(events)) is None:
             return
-        known = KnownErasures()
-        known.add(restored.cluster_id, events)
+        await self._erase_usage(replica.shard, known)
         async for stored in replica.scan():
             meta = stored.meta if isinstance(stored, Context) else read_meta(stored.record)
             await self._repeat_in(replica, archive, known, stored.id, meta)
 
+    @write(On.SHARD_LEADER)
+    async def repeat_saved_erasures(self, shard: int, after: str, events: list[AuditEvent]) -> str:
+        """Repeat erasures in some of a shard's contexts, from the id `after` on. Returns the
+        `after` of the next call, which is empty at the end. It is safe to repeat."""
+        replica = await stored_replica(self.shards, shard)
+        replica.machine.check_serves()
+        if not replica.machine.restore.incarnation_base or (known := _to_repeat(events)) is None:
+            return ""
+        if not after:
+            await self._erase_usage(shard, known)
+        rows = replica.store.list_contexts(after=after, limit=CONTEXTS_PER_CALL)
+        for row in rows:
+            await take_turn()
+            await self._repeat_in(replica, None, known, row.id, read_meta(row.record))
+        return rows[-1].id if len(rows) == CONTEXTS_PER_CALL else ""
+
+    async def _erase_usage(self, shard: int, known: KnownErasures) -> None:
+        """The records have only hashes, so each name in the shard is tried."""
+        due: dict[Erased, None] = {}
+        for tenant, user, account in await self.account_sums.shard_payers(shard):
+            await take_turn()
+            for erased, at_ms in known.usage_erasures(tenant, user or None, account):
+                # What this cluster has booked since the erasure must still be billed.
+                due[replace(erased, end=at_ms // QUARTER_MS + 1)] = None
+        for erased in due:
+            await self.account_sums.erase_shard_usage(shard, erased, _ACTOR)
+
     async def _repeat_in(
         self,
         replica: Replica,
-        archive: InheritedArchive,
+        archive: InheritedArchive | None,
         known: KnownErasures,
         context_id: str,
         meta: ContextMeta,
@@ -107,10 +143,16 @@ class MissedErasures:
             await purge_all(replica, [purge])
 
     async def _erase_message(
-        self, replica: Replica, archive: InheritedArchive, key: ContextKey, record: ErasureRecord
+        self,
+        replica: Replica,
+        archive: InheritedArchive | None,
+        key: ContextKey,
+        record: ErasureRecord,
     ) -> None:
         context_id, seq = key.id, record.seq
-        erased = await archive.read(context_id, record.incarnation, seq, seq, bytes_max=1)
+        erased = []
+        if archive is not None:
+            erased = await archive.read(context_id, record.incarnation, seq, seq, bytes_max=1)
         if (context := replica.find(key)) is None:
             return
         # Since the restore, each of the two clusters may have given this seq to its own message.
@@ -120,6 +162,15 @@ class MissedErasures:
                 await self.withholdings.withhold_restored(replica, context_id, seq)
                 tenant = self.tenants.of(context_id)
                 await self.copies.erase(context_id, [seq], tenant, _ACTOR, lambda: None)
+
+
+def _to_repeat(events: list[AuditEvent]) -> KnownErasures | None:
+    # Another restore's repetition has a new date, but this restore may have undone the erasure.
+    if not (events := [event for event in events if event.actor.cause != "restore"]):
+        return None
+    known = KnownErasures()
+    known.add("", events)
+    return known
 
 
 class _Body(msgspec.Struct):

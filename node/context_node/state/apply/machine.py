@@ -577,6 +577,8 @@ def _needs_open_shard(command: Command) -> bool:
         return command.actor.cause != "restore"
     if isinstance(command, WithholdMessages):
         return False
+    if isinstance(command, Tombstone):  # From level 7 on, a restore closes public forks again.
+        return command.closed_prefix is None
     if isinstance(command, LoadRows):
         return command.start is not None and not restore_of(command.part.name)
     if isinstance(command, FinishLoad):

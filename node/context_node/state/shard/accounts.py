@@ -90,6 +90,8 @@ class Erased(msgspec.Struct, frozen=True, gc=False, array_like=True):
     account: str | None = None
     user: str | None = None
     """None means all users."""
+    end: int | None = None
+    """If set, the sums from this quarter of an hour on stay."""
 
     @property
     def subject(self) -> str:

@@ -45,7 +45,8 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     - `is_restoring`: whether its restore is unfinished. Until then it acts as a copy.
     - `revision`: counts the changes.
     - `erasures_known_ms`: its restore has repeated the original's erasures up to this time, or was
-      told to undo them. It repeats the later ones when it takes over the archive.
+      told to undo them. It repeats the later ones when it takes over the archive or the
+      destination.
     """
 
     site: Site = ""
@@ -78,9 +79,18 @@ class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
     def for_backups(self) -> Restored | None:
         """The restore as a manifest names it. Its readers take it for a replacement."""
         restored = self.restored
-        if restored is None or any(restored.cluster_id in line for line in self.copy_of):
+        if restored is None or self.is_copy_of(restored.cluster_id):
             return None
         return restored
+
+    @property
+    def missed_since_ms(self) -> int:
+        """The time from which its restore may have missed the original's erasures."""
+        return self.erasures_known_ms or (self.restored.at_ms if self.restored else 0)
+
+    def is_copy_of(self, cluster_id: str) -> bool:
+        """Whether it is recorded as a copy of this cluster, or of one that has replaced it."""
+        return any(cluster_id in line for line in self.copy_of)
 
     def replacing(self, named: str, at_ms: int) -> Lineage:
         """Return the lineage once the user has named an original, by its id or the beginning of it.
