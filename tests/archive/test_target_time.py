@@ -267,7 +267,8 @@ async def test_pins_are_those_of_the_target_time(tmp_path: Path, dsn: str, limit
 
     async with running(tmp_path / "new", now_ms) as new:
         result = await recover(new.service, dsn, tmp_path, "--target-time", target)
-        assert all_pins(new.node.shards.replica_for("chat").context("chat")) == {3, 5}
+        context = new.node.shards.replica_for("chat").context("chat")
+        assert context is not None and all_pins(context) == {3, 5}
     assert result["inexact_contexts"] == 0
 
 
