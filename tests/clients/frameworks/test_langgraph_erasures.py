@@ -218,6 +218,27 @@ def test_a_run_that_still_has_the_message_does_not_store_it_again(
     assert_gone(store, chat_id)
 
 
+@pytest.mark.parametrize("version", [0, 1], ids=["the first version", "the version stored again"])
+def test_an_erasure_takes_each_version_that_the_middleware_has_stored(
+    store: Store, chat_id: str, version: int
+) -> None:
+    agent, thread = paying_agent(store, []), thread_of(chat_id)
+    chat = store.context(chat_id)
+    agent.invoke({"messages": [HumanMessage("Hello.", id="first")]}, thread)
+    agent.invoke({"messages": [HumanMessage(f"It is {SECRET}.", id="q")]}, thread)
+    agent.invoke({"messages": [HumanMessage("Good day.", id="first"), ("user", "Well?")]}, thread)
+    stored = chat.page(branch="all").messages
+    seqs = [message["seq"] for message in stored if message["id"].partition("~")[0] == "q"]
+    assert len(seqs) == 2
+
+    chat.erase_message(seqs[version])
+
+    assert_gone(store, chat_id)
+    assert "Good day." in str(chat.window("openai").messages)
+    agent.invoke({"messages": [("user", "And now?")]}, thread)
+    assert_gone(store, chat_id)
+
+
 def test_the_same_words_in_another_message_stay(store: Store, chat_id: str) -> None:
     agent, thread = paying_agent(store, []), thread_of(chat_id)
     for _ in range(2):

@@ -23,6 +23,7 @@ from context_node.cluster.replication.replica import Replica
 from context_node.service.lookups import find_context, require_context
 from context_node.service.origins import find_copies, find_named, read_if_there
 from context_node.service.preparation import tools_in_force
+from context_node.service.privacy.graph_versions import find_versions
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.sources import sources_of
 from context_node.service.windows.loader import WindowLoader
@@ -102,7 +103,9 @@ class MessageErasures(Operations):
         replica, context = await find_context(self.shards, context_id)
         if not context.meta.tree.omits(seq):
             check_seq(context.meta, seq)
-        if not (found := await find_copies(self.loader.histories, replica, context, seq)):
+        histories = self.loader.histories
+        versions = await find_versions(histories, replica, context, seq)
+        if not (found := await find_copies(histories, replica, context, seq, *versions)):
             check_seq(context.meta, seq)  # The fork has neither the message nor a copy.
         # The message itself comes last, so that a retry still finds the copies that have no record.
         batches = [[each] for each in sorted(found, key=lambda each: each == seq)]

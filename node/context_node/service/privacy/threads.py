@@ -18,6 +18,7 @@ import msgspec
 from context_node.admission.scheduler import next_slice
 from context_node.cluster.replication.command_needs import id_rows
 from context_node.service.lookups import Tenants, find_context, require_context
+from context_node.service.privacy.graph_versions import id_in_graph
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, read, write
@@ -42,8 +43,6 @@ READ_BYTES: Final = 1 << 20
 _LINKS: Final = "data-langgraph-links"
 _APART: Final = "messages_apart"
 """The metadata field of checkpoints that have no messages of their own."""
-_AGAIN: Final = "~again~"
-"""The middleware stores a later form of a message under its id, this sign and a random suffix."""
 
 
 class _Link(msgspec.Struct, frozen=True):
@@ -153,7 +152,7 @@ class Threads(Operations):
                     rows = await histories.read(replica, context, [(seq, seq)], bytes_max=1)
                 except ArchiveUnavailable:
                     break
-                found.update((seq, _decode(body).id.partition(_AGAIN)[0]) for _, body in rows)
+                found.update((seq, id_in_graph(_decode(body).id)) for _, body in rows)
                 await next_slice()
         return found
 
