@@ -15,7 +15,7 @@ from formats import validators
 from formats.provider import Answer, Call, Provider, Request, running
 from formats.validators.processes import Command, Process
 from support.machine.environments import PYTHON_SDKS
-from support.machine.manual import ROOT, block_with
+from support.machine.manual import ROOT, block_with, recipe_file
 from support.machine.waiting import wait_until
 from support.nodes.processes import RunningNode
 from support.pages.tabs import outline, read_page
@@ -289,7 +289,7 @@ def test_the_adapter_of_the_store_refuses_to_store_the_chat_again(app: App, chat
 @pytest.mark.full
 @pytest.mark.parametrize("started", [RECIPES["langgraph-gpt"]], ids=["langgraph"], indirect=True)
 def test_a_graph_asks_its_user_and_goes_on_with_the_reply(app: App, chat: Context) -> None:
-    code = block_with("def ask_graph", PAGE, "python")
+    code = recipe_file("graph_interrupts.py")
     code += (
         "ask = lambda window: ask_graph(window, asking, {'configurable': {'thread_id': chat_id}})"
     )

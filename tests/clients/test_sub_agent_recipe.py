@@ -8,7 +8,6 @@ from clients.test_agent_recipes import (
     DONE,
     LONG,
     OUTAGE,
-    PAGE,
     RECIPES,
     App,
     Json,
@@ -20,7 +19,7 @@ from clients.test_agent_recipes import (
 )
 from contextstore import Context
 from formats.provider import Answer, Call
-from support.machine.manual import block_with
+from support.machine.manual import recipe_file
 from support.pages.tabs import read_page
 
 __all__ = ["app", "started"]
@@ -44,7 +43,7 @@ class Talk:
 
     def __init__(self, app: App, chat: Context, kind: str = "deep") -> None:
         self.app, self.chat, self.worker = app, chat, 0
-        self.code = block_with("def ask_with_approvals", PAGE, "python") + (
+        self.code = recipe_file("sub_agent_approvals.py") + (
             f"config = {{'configurable': {{'thread_id': chat_id + '-run'}}}}\n"
             f"ask = lambda window: ask_with_approvals(window, delegating({kind!r}), config)"
         )

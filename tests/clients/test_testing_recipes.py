@@ -10,7 +10,7 @@ import pytest
 
 from support.clients.typescript_client import INSTALLED, build_client, create_app
 from support.machine.environments import ROOT, WEB_APPS
-from support.machine.manual import block_with, blocks
+from support.machine.manual import block_with, blocks, recipe_file
 from support.machine.missing import skip_outside_ci
 from support.nodes.processes import clean_environment
 
@@ -23,7 +23,8 @@ def python_app(folder: Path) -> list[str]:
     WEB_APPS.install()
     files = ["chat.py", "conftest.py", "test_chat.py"]
     chat = block_with("FastAPI(", "docs/clients/python.md", "python")
-    for name, code in zip(files, [chat, *blocks(PAGE, "python", SECTION)], strict=True):
+    codes = [chat, recipe_file("conftest.py"), *blocks(PAGE, "python", SECTION)]
+    for name, code in zip(files, codes, strict=True):
         (folder / name).write_text(code)
     return [str(WEB_APPS.folder / "bin/python"), "-m", "pytest"]
 
@@ -35,7 +36,8 @@ def typescript_app(folder: Path) -> list[str]:
     (folder / "lib").mkdir()
     store = block_with("new Store(", "docs/clients/typescript.md")
     files = ["lib/chat.ts", "start-node.ts", "chat.test.ts"]
-    for name, code in zip(files, [store, *blocks(PAGE, "ts", SECTION)], strict=True):
+    codes = [store, recipe_file("start-node.ts"), *blocks(PAGE, "ts", SECTION)]
+    for name, code in zip(files, codes, strict=True):
         (folder / name).write_text(code)
     return ["node", "--test", "--test-reporter=tap"]
 

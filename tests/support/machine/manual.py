@@ -14,6 +14,11 @@ def blocks(page: str, language: str, section: str | None = None) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
 
 
+def recipe_file(name: str) -> str:
+    """The text of a recipe that the manual leaves to `examples/recipes`."""
+    return (ROOT / "examples/recipes" / name).read_text(encoding="utf-8")
+
+
 def block_with(words: str, page: str, language: str = "ts") -> str:
     """The first code block that has these words. Raises `LookupError` if there is none."""
     for block in blocks(page, language):
