@@ -4,15 +4,7 @@ import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import {
-  barriers,
-  enterKey,
-  find,
-  picture,
-  picturesForDocumentation,
-  reach,
-  show,
-} from "./page.mjs";
+import { barriers, enterKey, find, picture, reach, show } from "./page.mjs";
 import { open, startBrowser, startCluster, startNode } from "./servers.mjs";
 
 const KEY = `cs_test_${"x".repeat(43)}`;
@@ -384,7 +376,6 @@ test("from the first visit to the first conversation, and to the API", async () 
   await reach(page, load);
   await page.keyboard.press("Enter");
   await page.getByText("The model gets 7 of 13 messages").waitFor();
-  await picturesForDocumentation(page);
   await reach(page, page.getByRole("link", { name: "API" }), "Shift+Tab");
   await page.keyboard.press("Enter");
   await page.locator("#link-list-contexts").press("Enter");

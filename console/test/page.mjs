@@ -19,29 +19,6 @@ export async function picture(page, name) {
   }
 }
 
-/** Save the pictures of README and docs/ there too. */
-export async function picturesForDocumentation(page) {
-  const folder = process.env.SCREENSHOTS;
-  if (!folder) return;
-  const take = async (name, colorScheme) => {
-    await page.emulateMedia({ colorScheme });
-    await page.mouse.move(0, 0);
-    await page.locator(".chart").waitFor();
-    await page.locator(".scroll").evaluate((list) => list.scrollTo(0, -list.scrollHeight));
-    await page.screenshot({ path: `${folder}/${name}.png` });
-  };
-  const url = page.url().replace(/#.*/, "");
-  await page.goto(`${url}#/sample-agent`);
-  await take("summary", "dark");
-  await page.goto(`${url}#/sample-trip`);
-  await take("window", "light");
-  await page.getByRole("button", { name: "Try a policy" }).click();
-  await page.getByLabel("Budget in tokens").fill("600");
-  await page.getByRole("row", { name: "Budget 300 600" }).waitFor();
-  await take("policy", "light");
-  await page.keyboard.press("Escape");
-}
-
 export async function enterKey(page, key) {
   await page.getByLabel("API key").waitFor();
   await page.keyboard.type(key);

@@ -27,7 +27,7 @@ def test_the_backend_has_at_most_fifty_lines_of_code() -> None:
 @pytest.mark.full
 @pytest.mark.timeout(900)
 def test_people_can_chat_on_wide_and_narrow_screens(tmp_path: Path) -> None:
-    """To keep its screenshots, name a folder in SCREENSHOTS. The README has wide-approval.png."""
+    """To keep its screenshots, name a folder in SCREENSHOTS."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if missing := "Chromium is not installed" if browser is None else install(EXAMPLE):
         skip_outside_ci(missing)
