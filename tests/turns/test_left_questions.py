@@ -183,3 +183,18 @@ async def test_h10_a_regeneration_stops_no_waiting_question_of_another_person(ch
     await chat.write("again", MODEL.answer("Second"))
     assert await chat.page() == ["A", "Second", "B"]
     assert "token" in await ask_as(chat, "bob", "B")
+
+
+@in_virtual_time
+async def test_a_waiting_question_counts_once_if_its_user_goes_back_a_branch(chat: Chat) -> None:
+    await chat.ask("A", account="org")
+    await chat.ask("B", account="org")
+    await begin(chat, "A", regenerate="again", token="again", account="org")
+    await chat.write("again", MODEL.answer("Again"))
+    await chat.call("PUT", "/branch", through=3)
+
+    assert "token" in await begin(chat, "B", account="org", **POLL)
+
+    query = {"account": "org", "since": "2020-01-01T00:00:00Z"}
+    _, usage = await chat.http.send("POST", "/v1/accounts/usage", query, None)
+    assert usage["total"]["answers"] == 3

@@ -273,8 +273,9 @@ class Questions:
                 await payers.admit_answer(ref, question.sender)
                 return await self._wait(history, writer, question)
             case "begin":
-                await payers.admit_answer(ref, question.sender)
-                return await self._go_on(ref, writer, question, answer, cut_seq=0, is_new=True)
+                is_new = not await _has_waiting_copy(history, seq)
+                await (payers.admit_answer if is_new else payers.admit_call)(ref, question.sender)
+                return await self._go_on(ref, writer, question, answer, cut_seq=0, is_new=is_new)
             case "retry" if answer.is_withdrawn:  # Nothing may go on from its words.
                 writer = replace(writer, regenerate=f"retry-{answer.newest.seq}")
                 is_retry = not _is_inherited(ref, answer)
@@ -436,6 +437,13 @@ async def _answer_elsewhere(
         return None
     answer = await history.answer_left_behind(question)
     return answer if answer and (intent.only_waits or answer.newest.is_bare_stop) else None
+
+
+async def _has_waiting_copy(history: StoredAnswers, seq: int) -> bool:
+    """Whether a question waits as a copy on another branch, so that its answer is counted."""
+    turn = history.ref.newest
+    waiting = {each.seq for each in turn.waiting} if turn is not None else set()
+    return bool(waiting) and not waiting.isdisjoint(await history.copies(seq))
 
 
 async def _may_queue(history: StoredAnswers, seq: int) -> bool:
