@@ -533,7 +533,7 @@ async def finalize(admin: AdminClient) -> None:
 
 
 @cluster.command("replace")
-@with_checked_admin
+@with_admin
 @click.argument("cluster_id", metavar="ID")
 @click.option(
     "--force",
@@ -556,6 +556,7 @@ async def replace_original(admin: AdminClient, cluster_id: str, force: bool) -> 
     \b
         contextstore cluster replace 1f2e3d4c
     """
+    await admin.get_cluster()  # As in `with_checked_admin`, but a single node responds to it too.
     await admin.replace(cluster_id, force=force)
     click.echo(
         f"This cluster now replaces cluster {cluster_id}. If that cluster has served since the"
