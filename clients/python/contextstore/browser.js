@@ -109,6 +109,8 @@ var RouteError = class extends Error {
   isUncertain;
   name = "RouteError";
 };
+var Refused = class extends RouteError {
+};
 var NO_CONNECTION = "There is no connection.";
 var REFUSALS = {
   deleted: "This chat was deleted.",
@@ -149,10 +151,10 @@ var Route = class {
     if (status === 401 || redirected && type.startsWith("text/html")) throw refusal("signed-out");
     if (ok) return response;
     if (status === 403 || status === 404) throw refusal("denied");
-    if (status === 413) throw new RouteError("This message is too large.");
+    if (status === 413) throw new Refused("This message is too large.");
     if (status >= 500) throw lost("The chat is not available at the moment.");
     const reason = type.startsWith("text/plain") && await response.text().catch(() => "");
-    throw new RouteError(reason || `The request was refused with the status ${status}.`);
+    throw new Refused(reason || `The request was refused with the status ${status}.`);
   }
 };
 
@@ -488,11 +490,13 @@ var Typed = class {
       this.remove(id);
     } else if (item.files) {
       this.saved.add(id);
-      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, status });
+      const state = item.refusal ? { status: "unsent", error: item.refusal } : { status };
+      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, ...state });
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
     }
+    if (item?.refusal) this.markUnsent(id, item.refusal);
   }
   /** The store has the chat. The items say so too, so that a later page can notice a delete. */
   noteChat() {
@@ -544,6 +548,13 @@ var Typed = class {
   markUnsent(id, error) {
     const question = this.find(id);
     if (question && question.status !== "sent") this.put({ ...question, status: "unsent", error });
+  }
+  /** Only a refusal is saved. Other reasons, such as a lost connection, may not hold for long. */
+  markFailed(id, error) {
+    this.markUnsent(id, error.message);
+    const item = itemAt(this.keyOf("question", id));
+    if (error instanceof Refused && item?.question && item.question.at === this.find(id)?.at)
+      this.write("question", id, { ...item, refusal: error.message });
   }
   markSent(id) {
     const question = this.find(id);
@@ -1426,7 +1437,7 @@ var LivePage = class {
     const stored = this.page.messages.find((each) => each.id === editedId);
     const sent = stored && hasSameContent(stored, message) ? this.askAgain(stored, true).catch((error) => {
       this.typed.keep(question);
-      this.typed.markUnsent(id, error.message);
+      this.typed.markFailed(id, error);
     }) : this.enqueue(question);
     this.clearDraft(editedId);
     return sent;
@@ -1514,7 +1525,7 @@ var LivePage = class {
       await this.post({ message, messageId: isEdit ? message.id : void 0 });
       this.noteSent(message.id);
     } catch (error) {
-      this.typed.markUnsent(message.id, error.message);
+      this.typed.markFailed(message.id, error);
     }
   }
   async askAgain(shown, isAfresh) {

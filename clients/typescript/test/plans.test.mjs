@@ -107,7 +107,7 @@ test("a turn throws LimitReached, and usage stays until it is erased", async () 
   await (await begin()).leave();
 });
 
-test("a page shows a refusal in words, and keeps the question", async (context) => {
+test("each tab shows a refusal in words, and keeps the question", async (context) => {
   const [{ id }, user] = [newChat(), generateId()];
   const limits = [{ answers: 0, since: new Date(0) }];
   /** @type {typeof globalThis.fetch} */
@@ -122,13 +122,23 @@ test("a page shows a refusal in words, and keeps the question", async (context) 
   };
   const page = new LivePage(`/chats/${id}`, { fetch });
   context.after(page.connect());
-  await until(() => page.state.isCurrent);
+  const otherTab = new LivePage(`/chats/${id}`, { fetch });
+  context.after(otherTab.connect());
+  await until(() => page.state.isCurrent && otherTab.state.isCurrent);
 
   await page.send("Where is my order?");
 
   const [{ status, error, message }] = /** @type {any} */ (page.state.pending);
   assert.deepEqual([status, error], ["unsent", "You have reached your limit of 0 answers."]);
   assert.deepEqual([message.parts[0].text, page.state.access], ["Where is my order?", "open"]);
+  const [key] = Object.keys(window.localStorage).filter((key) => key.includes(message.id));
+  window.dispatchEvent(new window.StorageEvent("storage", { key })); // As a browser tells other tabs.
+  const reloaded = new LivePage(`/chats/${id}`, { fetch });
+  context.after(reloaded.connect());
+  await until(() => reloaded.state.isCurrent);
+  for (const { state } of [otherTab, reloaded])
+    assert.deepEqual([state.pending[0]?.status, state.pending[0]?.error], [status, error]);
+
   limits.pop();
   await page.resend(message.id);
   await until(() => page.state.messages.length === 2);

@@ -193,7 +193,7 @@ export class LivePage<M extends UIMessage = UIMessage> {
       stored && hasSameContent(stored, message)
         ? this.askAgain(stored, true).catch((error) => {
             this.typed.keep(question);
-            this.typed.markUnsent(id, error.message);
+            this.typed.markFailed(id, error);
           })
         : this.enqueue(question);
     this.clearDraft(editedId);
@@ -296,7 +296,7 @@ export class LivePage<M extends UIMessage = UIMessage> {
       await this.post({ message, messageId: isEdit ? message.id : undefined });
       this.noteSent(message.id);
     } catch (error) {
-      this.typed.markUnsent(message.id, (error as RouteError).message);
+      this.typed.markFailed(message.id, error as RouteError);
     }
   }
 

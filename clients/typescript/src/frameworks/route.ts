@@ -30,6 +30,9 @@ export class RouteError extends Error {
   }
 }
 
+/** The route has refused what was posted, so the reason holds in every tab. */
+export class Refused extends RouteError {}
+
 export const NO_CONNECTION = "There is no connection.";
 
 const REFUSALS = {
@@ -76,9 +79,9 @@ export class Route {
     if (ok) return response;
     if (status === 403 || status === 404) throw refusal("denied");
     // A proxy explains this in HTML, and a node names one of its settings.
-    if (status === 413) throw new RouteError("This message is too large.");
+    if (status === 413) throw new Refused("This message is too large.");
     if (status >= 500) throw lost("The chat is not available at the moment.");
     const reason = type.startsWith("text/plain") && (await response.text().catch(() => ""));
-    throw new RouteError(reason || `The request was refused with the status ${status}.`);
+    throw new Refused(reason || `The request was refused with the status ${status}.`);
   }
 }

@@ -8,7 +8,7 @@
 import type { UIMessage } from "ai";
 import { type Attached, DraftFiles } from "./draft-files.js";
 import { announceRemoval } from "./removals.js";
-import { NO_CONNECTION } from "./route.js";
+import { NO_CONNECTION, Refused, type RouteError } from "./route.js";
 import { keepFiles, keptFiles, removeFiles, removeOrphans } from "./unsent-files.js";
 
 const PREFIX = "contextstore:";
@@ -41,6 +41,8 @@ interface Item {
   attached?: Attached;
   /** Set if the question lacks its files. Their change to `kept` tells the other tabs to read them. */
   files?: "due" | "kept";
+  /** Why the route has refused the question. Sending it again writes an item without this. */
+  refusal?: string;
   chatExists: boolean;
 }
 
@@ -142,11 +144,13 @@ export class Typed {
       this.remove(id);
     } else if (item.files) {
       this.saved.add(id);
-      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, status });
+      const state = item.refusal ? { status: "unsent" as const, error: item.refusal } : { status };
+      if (!this.hasFiles(item.question)) void this.loadFiles(key, { ...item.question, ...state });
     } else if (this.find(id)?.at !== item.question.at) {
       this.saved.add(id);
       this.put({ ...item.question, status });
     }
+    if (item?.refusal) this.markUnsent(id, item.refusal);
   }
 
   /** The store has the chat. The items say so too, so that a later page can notice a delete. */
@@ -207,6 +211,14 @@ export class Typed {
   markUnsent(id: string, error: string): void {
     const question = this.find(id);
     if (question && question.status !== "sent") this.put({ ...question, status: "unsent", error });
+  }
+
+  /** Only a refusal is saved. Other reasons, such as a lost connection, may not hold for long. */
+  markFailed(id: string, error: RouteError): void {
+    this.markUnsent(id, error.message);
+    const item = itemAt(this.keyOf("question", id));
+    if (error instanceof Refused && item?.question && item.question.at === this.find(id)?.at)
+      this.write("question", id, { ...item, refusal: error.message });
   }
 
   markSent(id: string): void {
