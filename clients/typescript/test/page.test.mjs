@@ -182,6 +182,8 @@ test("the chat with useChat has sources, a guard and a limit", async () => {
   assert.equal(refused.status, 429);
   assert.equal(await refused.text(), "You have reached your limit of 2 answers.");
   assert.equal(model.doStreamCalls.length, 1);
+  const malformed = await app.POST(new Request("http://page", { method: "POST", body: "{" }));
+  assert.equal(malformed.status, 400);
 });
 
 test("the chat with useChat, and its recipes", async () => {
