@@ -50,6 +50,7 @@ from context_node.service.privacy.closings import Closings
 from context_node.service.privacy.copies import Copies
 from context_node.service.privacy.descendants import Descendants
 from context_node.service.privacy.erasure_previews import ErasurePreviews
+from context_node.service.privacy.former_ids import FormerIds
 from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.message_erasures import MessageErasures
@@ -338,8 +339,10 @@ class Service:
             tenants=self.tenants,
             feature_level=feature_level,
         )
+        self.former_ids = FormerIds(self.lists, self.writes, self.account_sums, self.tenants)
         self.user_merges = UserMerges(
             **common,
+            former_ids=self.former_ids,
             lists=self.lists,
             writes=self.writes,
             stops=self.stops,

@@ -1,7 +1,8 @@
 """Makes all that a guest has an account's: their chats, own fields and remembered facts.
 
 The chats move first, because a fact can name only the sources that are in its user's scope. Each
-step is safe to repeat, so a failed merge is completed by sending it again.
+step is safe to repeat, so a failed merge is completed by sending it again. For what cannot move,
+see `privacy/former_ids.py`.
 """
 
 import time
@@ -16,6 +17,7 @@ from context_node.service.answers.shared.context_ref import ContextRef
 from context_node.service.contexts.writes import Writes
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.lookups import Tenants, find_context
+from context_node.service.privacy.former_ids import FormerIds, Merge
 from context_node.service.profiles import Profiles
 from context_node.service.reads.lists import Lists
 from context_node.service.routing import On, Operations, write
@@ -47,6 +49,7 @@ class UserMerges(Operations):
     writes: Writes
     stops: Stops
     profiles: Profiles
+    former_ids: FormerIds
     tenants: Tenants
     feature_level: FeatureLevel
 
@@ -57,6 +60,8 @@ class UserMerges(Operations):
         that has moved no longer names the user, so the next call needs no position."""
         await self.feature_level.require(MEMBERS_LEVEL, "Merges of users")
         tenant, ids = self.tenants.of(prefix), list[str]()
+        # This comes first, so that an erasure also finds what a failed merge has left behind.
+        is_recorded = await self.former_ids.record(Merge(prefix, user, into))
         deadline = time.monotonic() + WAIT_S
         async for view in self.lists.all_contexts(ListContexts(prefix, "any", user=user)):
             # The same id in another tenant is another person.
@@ -69,6 +74,8 @@ class UserMerges(Operations):
                     await self.merge_in_context(view.id, user, into, wait_s)
                     ids.append(view.id)
                 on_progress()
+        if not is_recorded:  # A waiting question may have been booked meanwhile.
+            await self.former_ids.record(Merge(prefix, user, into))
         old, new = RecallScope(tenant, OWNER, user), RecallScope(tenant, OWNER, into)
         return Merged(ids, True, await self.profiles.adopt(new.profile_id, new, old, actor))
 

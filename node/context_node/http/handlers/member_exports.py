@@ -17,11 +17,12 @@ from context_node.state.shard.audit import subject_hash
 from context_node.state.shard.members import OWNER, SHARED_CHAT
 
 
-async def member_fields(service: Service, context_id: str, user: str) -> dict[str, Any]:
+async def member_fields(service: Service, context_id: str, user: str, owner: str) -> dict[str, Any]:
     """Return the fields of the export's line. It has an id of its own, so that an import makes it
-    a chat of this user, and never mixes it with the original."""
+    a chat of `owner`, and never mixes it with the original. `user` is the id that the owner had in
+    that chat."""
     id = f"{context_id}~{subject_hash(user)[:8]}"
-    fields = {"id": id, "metadata": {OWNER: user, SHARED_CHAT: context_id}}
+    fields = {"id": id, "metadata": {OWNER: owner, SHARED_CHAT: context_id}}
     with suppress(ContextNotFound):
         own_fields = await service.chat_rows.own_fields(ContextKey(context_id))
         fields |= exported_own(only_of(user, own_fields))

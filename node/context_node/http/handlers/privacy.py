@@ -1,7 +1,7 @@
 """Handlers that erase or export all contexts of a user, and read the audit trail."""
 
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -95,8 +95,10 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     closed = await closed_prefix(call, body.keep_forks or body.dry_run)
     selections, members = call.service.selections, call.service.member_erasures
     page, as_member = await selections.select(selector, start), MemberPage()
+    selectors = await call.service.former_ids.selectors(selector)
     if page.next is None and (body.dry_run or body.if_selection is not None):
-        as_member = MemberPage(await members.chats_of(selector))
+        joined = {id for each in selectors for id in await members.chats_of(each)}
+        as_member = MemberPage(sorted(joined))
     selection = _selection(page, as_member)
     if body.if_selection not in (None, selection):
         raise VersionConflict(
@@ -108,12 +110,14 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
         actor = call.actor("selector")
         page = await selections.erase(selector, start, actor, closed, page)
         if page.next is None:
-            as_member = await members.erase(selector, actor, call.environment.renew_deadline)
+            as_member = await members.erase(selectors, actor, call.environment.renew_deadline)
     shared, threads = as_member.chats, as_member.threads
     if as_member.has_more:  # The next page begins after the last shard.
         page.next = PageStart(call.service.shard_map().shards, "", start.has_kept_profiles)
     if page.next is None and not (body.dry_run or body.keep_usage):
-        await _erase_usage(call, selector)  # Last, because a running answer would add to it.
+        await _erase_usage(call, selectors)  # Late, because a running answer would add to it.
+    if page.next is None and not body.dry_run:
+        await call.service.former_ids.drop_unneeded(selector, call.actor("selector"))
     if closed is not None:  # This includes the tasks that a failed attempt has left.
         await call.service.closings.finish_under(selector.prefix)
     obstacles = [_KEPT_PROFILES] if page.kept_profiles or start.has_kept_profiles else []
@@ -139,9 +143,9 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     )
 
 
-async def _erase_usage(call: Call, selector: Selector) -> None:
+async def _erase_usage(call: Call, selectors: Sequence[Selector]) -> None:
     service = call.service
-    if (users := await selected_usage(selector, service.lists, service.tenants)) is not None:
+    for users in await selected_usage(selectors, service.lists, service.tenants):
         await service.account_sums.erase(users, call.actor("selector"))
 
 
@@ -175,15 +179,18 @@ async def export_contexts(
                 async for chunk in _context_line(call, one.id, one.incarnation, query.notes):
                     yield chunk
             details.count += 1
-        for context_id in await call.service.member_erasures.chats_of(selector):
+        selectors = await call.service.former_ids.selectors(selector)
+        chats_of = call.service.member_erasures.chats_of
+        joined = [(id, each.user) for each in selectors for id in await chats_of(each)]
+        for context_id, user in dict.fromkeys(joined):
             if query.ids_only:
-                fields = await member_fields(call.service, context_id, selector.user)
+                fields = await member_fields(call.service, context_id, user, selector.user)
                 yield msgspec.json.encode(fields) + b"\n"
             else:
-                async for chunk in _member_line(call, context_id, selector.user):
+                async for chunk in _member_line(call, context_id, user, selector.user):
                     yield chunk
             details.count += 1
-        if line := await usage_line(call.service, selector):
+        if line := await usage_line(call.service, selectors):
             yield line
         details.outcome = "ok"
 
@@ -301,7 +308,7 @@ async def _context_line(
         yield piece
 
 
-async def _member_line(call: Call, context_id: str, user: str) -> AsyncIterator[bytes]:
+async def _member_line(call: Call, context_id: str, user: str, owner: str) -> AsyncIterator[bytes]:
     """As `_context_line`, for what a user has said in somebody else's chat."""
     try:
         redact = await only_exchanges_of(call.service, context_id, user)
@@ -309,7 +316,8 @@ async def _member_line(call: Call, context_id: str, user: str) -> AsyncIterator[
         chunk = await anext(chunks, None)
     except ContextNotFound:
         return
-    async for piece in _line(await member_fields(call.service, context_id, user), chunk, chunks):
+    fields = await member_fields(call.service, context_id, user, owner)
+    async for piece in _line(fields, chunk, chunks):
         yield piece
 
 

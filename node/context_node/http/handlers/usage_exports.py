@@ -1,5 +1,6 @@
 """Exports what a user has used in accounts."""
 
+from collections.abc import Sequence
 from operator import add
 from typing import Any
 
@@ -17,21 +18,22 @@ from context_windows.window.items import timestamp
 Key = tuple[int, str, str, str]
 
 
-async def usage_line(service: Service, selector: Selector) -> bytes:
+async def usage_line(service: Service, selectors: Sequence[Selector]) -> bytes:
     """Return the last line of a user's export, or nothing if the user has no sums. It has the shape
     of an empty context, so that a program can read all lines alike."""
-    users = await selected_usage(selector, service.lists, service.tenants)
-    if users is None or users.user is None:
-        return b""
     sums: dict[Key, Counts] = {}
-    async for row in service.account_sums.of_user(users.prefix, users.user):
-        key = row.quarter, row.tenant, row.account, row.model
-        sums[key] = Counts(*map(add, sums.get(key, Counts()), row.counts, strict=True))
+    for users in dict.fromkeys(await selected_usage(selectors, service.lists, service.tenants)):
+        if users.user is None:
+            return b""
+        async for row in service.account_sums.of_user(users.prefix, users.user):
+            key = row.quarter, row.tenant, row.account, row.model
+            sums[key] = Counts(*map(add, sums.get(key, Counts()), row.counts, strict=True))
     if not (
         rows := await in_slices(_row(key, sums[key]) for key in sorted(sums) if any(sums[key]))
     ):
         return b""
-    line = {"id": USAGE_ID, "metadata": {OWNER: users.user}, "messages": [], "account_usage": rows}
+    metadata = {OWNER: selectors[0].user}
+    line = {"id": USAGE_ID, "metadata": metadata, "messages": [], "account_usage": rows}
     return msgspec.json.encode(line) + b"\n"
 
 

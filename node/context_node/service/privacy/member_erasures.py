@@ -1,6 +1,6 @@
 """Erases what a user has said in the chats of others, and the answers to it."""
 
-from collections.abc import AsyncGenerator, Callable, Container, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Container, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
@@ -61,16 +61,26 @@ class MemberErasures:
         return sorted({view.id async for view in self._marked(selector, limit=1_000)})
 
     async def erase(
-        self, selector: Selector, actor: Actor, on_progress: Callable[[], None]
+        self, selectors: Sequence[Selector], actor: Actor, on_progress: Callable[[], None]
     ) -> MemberPage:
-        """Erase a member from some of `chats_of`, whoever owns them. A chat that is done no longer
-        names the member, so the next call needs no position, and finds the forks that were made
-        meanwhile. Raises `OutcomeUnknown` after trying a page, if one of its chats fails."""
-        page, done = MemberPage(), set[str]()
+        """Erase a member from some of `chats_of`, whoever owns them. `selectors` has one for each
+        of their ids. A chat that is done no longer names the member, so the next call needs no
+        position, and finds the forks that were made meanwhile. Raises `OutcomeUnknown` after trying
+        a page, if one of its chats fails."""
+        page = MemberPage()
+        for selector in selectors:
+            if not page.has_more:
+                await self._erase_id(selector, page, actor, on_progress)
+        return page
+
+    async def _erase_id(
+        self, selector: Selector, page: MemberPage, actor: Actor, on_progress: Callable[[], None]
+    ) -> None:
+        done = set[str]()
         while views := await self._next_chats(selector, done):
             # Before the upgrade is finalized, a deleted chat would be found again and again. And
             # only the last response has advice about threads.
-            is_full = len(done) >= PAGE_CHATS and not page.threads
+            is_full = len(page.chats) >= PAGE_CHATS and not page.threads
             if is_full and await self.memberships.feature_level.has(MEMBERS_LEVEL):
                 page.has_more = True
                 break
@@ -83,8 +93,7 @@ class MemberErasures:
                 on_progress()
             await self.descendants.cancel_forks(erased)
             done.update(erased)
-        page.chats = sorted(done)
-        return page
+            page.chats = sorted({*page.chats, *erased})
 
     async def _marked(self, selector: Selector, limit: int) -> AsyncGenerator[ContextView]:
         # A member who leaves meanwhile moves from the first list to the second.

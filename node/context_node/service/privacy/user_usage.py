@@ -1,5 +1,7 @@
 """Says whose usage in accounts goes with an erasure or an export of contexts."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from context_node.service.lookups import Tenants
@@ -11,7 +13,16 @@ from context_node.state.shard.members import MEMBER, OWNER
 from context_node.state.shard.sharing import is_profile
 
 
-async def selected_usage(selector: Selector, lists: Lists, tenants: Tenants) -> Erased | None:
+async def selected_usage(
+    selectors: Sequence[Selector], lists: Lists, tenants: Tenants
+) -> list[Erased]:
+    """Return whose usage goes with a selector and those for its user's former ids."""
+    first, *former = [await _usage_of(selector, lists, tenants) for selector in selectors]
+    # The chats in which a former id was billed are now the user's, so they decide for it too.
+    return [] if first is None else [first, *filter(None, former)]
+
+
+async def _usage_of(selector: Selector, lists: Lists, tenants: Tenants) -> Erased | None:
     """Return the users whose usage a selector takes, if any.
 
     The sums name no chat. So a selector that takes only some of a user's chats leaves them, and a
