@@ -84,7 +84,7 @@ def test_a_backup_knows_every_table_and_column_of_the_state() -> None:
         *("next_ordinal", "cluster", "erasures", "erased_messages", "restore", "uploads"),
         *("archive_id", "archive_epoch", "has_trimmed", "retention", "keys_since_ms"),
         *("reached_ms", "withdrawals", "withdrawn_index", "withdrawn_indexes", "reports"),
-        "fork_tasks",
+        *("fork_tasks", "saved_erasures"),
     }
     assert ClusterState.__struct_fields__ == (
         "nodes",

@@ -5,10 +5,16 @@ from typing import get_args
 import msgspec
 import pytest
 
-from context_node.state.api.ancestry import Closure
+from context_node.state.api.ancestry import Closure, EarlierSource
 from context_node.state.api.usage import Payer
 from context_node.state.shard.accounts import Counts, Erased, EraseUsage, RestoreUsage, UsageRow
-from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
+from context_node.state.shard.audit import (
+    Actor,
+    AuditEvent,
+    NoteCall,
+    NoteSavedErasures,
+    RestoreEvents,
+)
 from context_node.state.shard.cluster_state import (
     AdvanceEpoch,
     BackupRecord,
@@ -20,6 +26,7 @@ from context_node.state.shard.cluster_state import (
 )
 from context_node.state.shard.commands import (
     AddMembers,
+    AddSources,
     AppendMessages,
     Archived,
     BeginRun,
@@ -304,6 +311,12 @@ GOLDEN: list[tuple[Command, str]] = [
         "98a56f776e2f31a16301940102030402a175c4027b7d03",
     ),
     (EndForkTasks(1, (2,)), "93b0666f726b2d7461736b732d656e642f31019102"),
+    (
+        AddSources("c", 1, RULES, "u", (EarlierSource("d", "t", 2),)),
+        "96ae666f726b2d736f75726365732f31a163019401020304a1759183a26964a164a9666f726b65645f6174a174"
+        "a373657102",
+    ),
+    (NoteSavedErasures(1, 2), "93b065726173757265732d73617665642f310102"),
     (Compare(1, "m"), "93a9636f6d706172652f3101a16d"),
     (MarkNode(1, 2, 3, True, False, True), "97ab6e6f64652d6d61726b2f31010203c3c2c3"),
     (SetReplication(1, 2, 3), "94b17265706c69636174696f6e2d7365742f31010203"),

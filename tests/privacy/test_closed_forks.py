@@ -358,21 +358,30 @@ async def test_a_tenants_deletion_stays_within_its_prefix(tmp_path: Path) -> Non
 _KEYS = {"app": "", "acme": "acme:"}
 
 
-async def test_a_restore_that_repeats_a_purge_closes_its_links_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("queries", "links"),
+    [
+        (["?purge=true"], set()),
+        (["?purge=true&keep_forks=true"], {"link"}),
+        (["", "?purge=true&keep_forks=true"], set()),
+    ],
+)
+async def test_a_restore_that_repeats_a_purge_closes_the_links_that_were_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queries: list[str], links: set[str]
 ) -> None:
     monkeypatch.setattr(closings, "FINISH_S", 0.05)
     monkeypatch.setattr(creation, "NICENESS", 0)
     async with served(tmp_path / "old") as old, served(tmp_path / "new", old.clock) as new:
         await shared_chat(old)
         await command(old, "backup", "create", tmp_path / "backups")
-        await old.purge("chat")
+        for query in queries:
+            await delete(old, "chat", query)
         await command(old, "backup", "erasures", tmp_path / "backups")
 
         await command(new, "backup", "restore", tmp_path / "backups")
         await until(lambda: not tasks(new), "the task to end")
 
-        assert await new.ids() == {"link"} and await open_links(new) == set()
+        assert await new.ids() == {"link"} and await open_links(new) == links
 
 
 async def test_a_restore_closes_the_links_of_a_chat_that_was_deleted_during_the_backup(

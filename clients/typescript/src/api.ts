@@ -843,6 +843,11 @@ export interface components {
              * @default false
              */
             closed_forks: boolean;
+            /**
+             * @description The sources of this fork's purged ancestors from release 0.6 or earlier, the nearest last.
+             * @default []
+             */
+            earlier_sources: components["schemas"]["EarlierSource"][];
         };
         /**
          * Ancestor
@@ -864,6 +869,17 @@ export interface components {
             uid: string;
             /** @default 0 */
             revision: number;
+        };
+        /**
+         * EarlierSource
+         * @description A chat from which a fork has messages through a purged fork of release 0.6 or earlier.
+         */
+        EarlierSource: {
+            id: string;
+            /** @description The `created_at` of the purged fork. A later chat with this id is not the source. */
+            forked_at: string;
+            /** @description The last seq that the fork has inherited from it. */
+            seq: number;
         };
         /**
          * MarkedAnswerView
@@ -1559,6 +1575,7 @@ export type TurnView = components['schemas']['TurnView'];
 export type Ancestry = components['schemas']['Ancestry'];
 export type Ancestor = components['schemas']['Ancestor'];
 export type Closure = components['schemas']['Closure'];
+export type EarlierSource = components['schemas']['EarlierSource'];
 export type MarkedAnswerView = components['schemas']['MarkedAnswerView'];
 export type ContextsResponse = components['schemas']['ContextsResponse'];
 export type ErasedResponse = components['schemas']['ErasedResponse'];

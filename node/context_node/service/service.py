@@ -54,6 +54,7 @@ from context_node.service.privacy.former_ids import FormerIds
 from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.purged_forks import PurgedForks
 from context_node.service.privacy.selections import Selections
 from context_node.service.privacy.threads import Threads
 from context_node.service.privacy.withholdings import Withholdings
@@ -240,9 +241,15 @@ class Service:
         self.threads = Threads(
             **common, erasures=self.erasures, lists=self.lists, tenants=self.tenants
         )
-        self.descendants = Descendants(self.reads, self.lists, self.files, feature_level)
+        self.purged_forks = PurgedForks(**common, feature_level=feature_level)
+        self.descendants = Descendants(
+            self.reads, self.lists, self.files, feature_level, self.purged_forks
+        )
         self.closings: Closings = Closings(
-            **common, descendants=self.descendants, feature_level=feature_level
+            **common,
+            descendants=self.descendants,
+            tenants=self.tenants,
+            feature_level=feature_level,
         )
         self.copies = Copies(self.erasures, self.descendants, self.threads)
         self.memberships = Memberships(

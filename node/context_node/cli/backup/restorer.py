@@ -32,8 +32,9 @@ from context_node.jobs.backup.erasures import (
 )
 from context_node.jobs.backup.errors import BackupDamaged, BackupRefused
 from context_node.jobs.backup.format import Manifest
-from context_node.jobs.backup.resharding import Repeats, RestorePlan, plan_restore
+from context_node.jobs.backup.resharding import KEEPS_FORKS, Repeats, RestorePlan, plan_restore
 from context_node.jobs.backup.usage_rows import RestoredUsage
+from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.errors import Unprocessable
 from context_node.state.apply.loads import check_can_restore
 from context_node.state.shard.lineage import Lineage
@@ -132,7 +133,7 @@ async def _load(
     if plan is not None:
         last_parts = await _send_rows(client, plan, request, found)
         # Before the archive's contexts, of which one may have the id of a purged one.
-        await _repeat(client, sources.id, plan.erasures)
+        await _repeat(client, sources.id, await _erasures_to_send(client, plan))
     if extension is not None and is_closed:
         await extension.run(client, quiet=quiet)
     if plan is not None and is_closed:  # After the archive, which may have undone a deletion.
@@ -268,6 +269,16 @@ async def _send_rows(
             task.cancel()
         await asyncio.gather(*sending.values(), return_exceptions=True)
     return last_parts
+
+
+async def _erasures_to_send(client: AsyncStore, plan: RestorePlan) -> Repeats:
+    # Below that level, no purge closes forks, and a node may not know `KEEPS_FORKS`.
+    level = (await NodeSource(client).origin()).versions.feature_level
+    kept = plan.kept_forks if level >= ANCESTRY_LEVEL else set()
+    return {
+        shard: [(id, KEEPS_FORKS if seq == 0 and id in kept else seq) for id, seq in some]
+        for shard, some in plan.erasures.items()
+    }
 
 
 async def _repeat(client: AsyncStore, restore_id: str, by_shard: Repeats) -> None:

@@ -28,8 +28,14 @@ async def imported_ancestry(
     closures = [
         replace(await _imported(client, each, prefix), revision=0) for each in old.closed_by
     ]
-    uid = _new_uid(old.uid)
-    return replace(old, uid=uid, ancestors=tuple(ancestors), closed_by=tuple(closures))
+    sources = [replace(each, id=prefix + each.id) for each in old.earlier_sources]
+    return replace(
+        old,
+        uid=_new_uid(old.uid),
+        ancestors=tuple(ancestors),
+        closed_by=tuple(closures),
+        earlier_sources=tuple(sources),
+    )
 
 
 async def _imported[Link: (Ancestor, Closure)](

@@ -16,11 +16,12 @@ from context_node.state.apply.references import (
 )
 from context_node.state.apply.turns import with_draft
 from context_node.state.shard.accounts import EraseUsage, RestoreUsage
-from context_node.state.shard.audit import NoteCall, RestoreEvents
+from context_node.state.shard.audit import NoteCall, NoteSavedErasures, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, REWRITES_MAX, Changes, Found
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.commands import (
     AddMembers,
+    AddSources,
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
@@ -96,7 +97,9 @@ MakesRoom = (
     | WithholdMessages
     | EndWithdrawals
     | CloseFork
+    | AddSources
     | EndForkTasks
+    | NoteSavedErasures
     | RemoveMembers
     | EraseMember
 )
@@ -120,6 +123,7 @@ WithoutContext = (
     | BeginWithdrawal
     | EndWithdrawals
     | EndForkTasks
+    | NoteSavedErasures
 )
 """Log commands that do not target one existing context, such as changes to policies or to the
 cluster."""
@@ -136,6 +140,7 @@ WithoutKey = (
     | WithdrawQuotes
     | WithholdMessages
     | CloseFork
+    | AddSources
     | AddMembers
     | RemoveMembers
     | EraseMember

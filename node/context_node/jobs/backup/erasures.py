@@ -72,6 +72,7 @@ class ErasureRecord(NamedTuple):
     seq: int
     revision: int
     is_expiry: bool
+    keeps_forks: bool
 
 
 class KnownErasures:
@@ -99,7 +100,9 @@ class KnownErasures:
                 continue
             life = one.incarnation, one.created_at_ms
             is_expiry = one.actor.cause == "retention"
-            record = ErasureRecord(cluster_id, *life, at_ms, one.seq, one.revision, is_expiry)
+            record = ErasureRecord(
+                cluster_id, *life, at_ms, one.seq, one.revision, is_expiry, one.keeps_forks
+            )
             self._has_members |= one.action == ERASE_MEMBER
             self._by_subject.setdefault(one.subject, set()).add(record)
 
@@ -120,6 +123,13 @@ class KnownErasures:
         found = self._repeated(subject_hash(context_id), meta, cluster_id, copied_at_ms)
         seqs = {record.seq for record in found}
         return [0] if 0 in seqs else sorted(seqs - set(erased_seqs(meta.history.erasures)))
+
+    def keeps_forks(
+        self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0
+    ) -> bool:
+        """For a context that `of` finds purged: whether that has left its public forks public."""
+        found = self._repeated(subject_hash(context_id), meta, cluster_id, copied_at_ms)
+        return all(record.keeps_forks for record in found if not record.seq)
 
     def members_of(
         self, context_id: str, meta: ContextMeta, cluster_id: str, copied_at_ms: int = 0

@@ -54,6 +54,9 @@ shards, requests are made smaller to stay within it."""
 DELETION: Final = -1
 """Stands in the place of a seq for a deletion whose public forks must be closed again."""
 
+KEEPS_FORKS: Final = -2
+"""Stands there for a purge that leaves the public forks public, from feature level 7 on."""
+
 type Repeats = dict[int, list[tuple[str, int | str]]]
 
 
@@ -68,6 +71,8 @@ class RestorePlan:
     erasures: Repeats = field(default_factory=dict)
     """The data that users erased after the backup was made, which the restore must erase again.
     Maps each target shard to (context id, seq) pairs, where seq 0 means the whole context."""
+    kept_forks: set[str] = field(default_factory=set)
+    """The contexts among `erasures` whose purge has left their public forks public."""
     deletions: Repeats = field(default_factory=dict)
     """The contexts that were deleted during the backup, each with `DELETION`. The backup may have
     read their public forks before those were closed."""
@@ -171,6 +176,8 @@ async def plan_restore(
             if known is not None:
                 copy = row.id, meta, manifest.cluster_id, manifest.started_at_ms
                 repeated: list[int | str] = [*known.of(*copy), *known.members_of(*copy)]
+                if 0 in repeated and known.keeps_forks(*copy):
+                    plan.kept_forks.add(row.id)
                 for erased in repeated:
                     plan.erasures.setdefault(shard_for(row.id, shards), []).append((row.id, erased))
             is_recent = (meta.tombstoned_at_ms or 0) >= manifest.started_at_ms - SKEW_MS

@@ -1,8 +1,8 @@
 """Guesses the source of a fork that has no record of its ancestors. This module is pure.
 
 Such a fork was made before feature level 7, or imported from an export of that time. Only its
-metadata names its source, so the link is lost if an app removes those fields, and a purged fork
-takes the link to its own forks with it.
+metadata names its source, so the link is lost if an app removes those fields. For what happens at
+its purge, see `state/apply/earlier_sources.py`.
 """
 
 from collections.abc import Mapping

@@ -3,7 +3,8 @@ restore.
 
 The entry that deletes, purges or restores a context leaves a task in its shard. The request waits
 for that task, and the shard's leader repeats it until all shards have done their part. So a link
-also closes if the client gives up, and after an expiry, which has no client.
+also closes if the client gives up, and after an expiry, which has no client. The purge of
+an older fork uses the same task to hand its source on (`purged_forks.py`).
 """
 
 import asyncio
@@ -15,18 +16,25 @@ from itertools import batched
 from weakref import WeakValueDictionary
 
 import msgspec
+from msgspec.structs import replace
 
 from context_node.admission.scheduler import gather_all
 from context_node.base.timers import coalesced
 from context_node.cluster.replication.replica import Replica
 from context_node.service.feature_level import FeatureLevel
-from context_node.service.lookups import find_context, pause
+from context_node.service.lookups import Tenants, find_context, pause
 from context_node.service.older_data import forks as older_forks
 from context_node.service.positions import find_positions, metas_with_term, present_terms
-from context_node.service.privacy.descendants import Descendant, Descendants, Failure
+from context_node.service.privacy.descendants import SEARCHES_MAX, Descendant, Descendants, Failure
 from context_node.service.routing import On, Operations, read, write
 from context_node.state.api.ancestry import ANCESTRY_LEVEL
-from context_node.state.api.errors import ApiError, OutcomeUnknown, accepted
+from context_node.state.api.errors import (
+    ApiError,
+    ContextNotFound,
+    OutcomeUnknown,
+    Unavailable,
+    accepted,
+)
 from context_node.state.api.requests import ListContexts
 from context_node.state.apply.closed_forks import closures_after
 from context_node.state.shard.commands import CloseFork, EndForkTasks
@@ -54,6 +62,7 @@ class Closings(Operations):
     """The operations that carry out a shard's `fork_tasks`."""
 
     descendants: Descendants
+    tenants: Tenants
     feature_level: FeatureLevel
     _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
     """The tasks of one context run in order, and never twice at once."""
@@ -134,10 +143,28 @@ class Closings(Operations):
                     task.source, task.prefix, partial(self._change, task)
                 )
                 for task in own.values()
+                if task.prefix is not None
             ]
             for reach in reaches:
                 reach.require_complete()
+            for task in own.values():
+                if task.earlier_sources:
+                    await self._hand_on(task)
             await self._end(replica, own)
+
+    async def _hand_on(self, task: ForkTask) -> None:
+        """Record the sources of a purged fork in its nearest forks."""
+        tenant, add = self.tenants.of(task.source.id), self.descendants.purged_forks.add_sources
+        for _ in range(SEARCHES_MAX):
+            with suppress(ContextNotFound):  # That fork's own forks are now the nearest.
+                for fork in await self.descendants.nearest_forks(task.source, tenant):
+                    sources = [
+                        replace(each, seq=min(each.seq, fork.last_seq))
+                        for each in task.earlier_sources
+                    ]
+                    await add(fork.id, fork.uid, sources)
+                return
+        raise Unavailable("Its forks keep being purged.")
 
     async def _change(self, task: ForkTask, fork: Descendant) -> None:
         await self.close_fork(fork.id, fork.uid, task)
@@ -164,6 +191,8 @@ class Closings(Operations):
         older = {source.id: older_forks.term(source.id) for source in sources}
         # Without a pause between these two, a copy is either unfinished or in the index.
         found = {load.source_id for load in replica.machine.uploads.values()}
+        tasks = replica.machine.fork_tasks.values()
+        found |= {source.id for task in tasks for source in task.earlier_sources}
         present = present_terms(replica, {*roots.values(), *older.values(), WIDE})
         found |= {id for id, term in older.items() if term in present}
         if WIDE in present:  # These contexts have too many fields for the index.

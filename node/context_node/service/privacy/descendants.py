@@ -19,13 +19,14 @@ from context_node.admission.scheduler import gather_all
 from context_node.service.feature_level import FeatureLevel
 from context_node.service.files.files import Files
 from context_node.service.older_data import forks as older_forks
+from context_node.service.privacy.purged_forks import PurgedForks
 from context_node.service.reads.lists import Lists
 from context_node.service.reads.reads import Reads
-from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, NO_ANCESTRY, EarlierSource
 from context_node.state.api.errors import ApiError, ContextNotFound, OutcomeUnknown, Unavailable
 from context_node.state.api.requests import ListContexts
 from context_node.state.api.views import ContextView
-from context_node.state.shard.fork_sources import ForkSource, fork_source
+from context_node.state.shard.fork_sources import ForkSource, ForkTask, fork_source
 from context_node.state.shard.members import OWNER, is_public, user_id
 from context_node.storage.errors import StorageError
 
@@ -89,6 +90,7 @@ class Descendants:
     lists: Lists
     files: Files
     feature_level: FeatureLevel
+    purged_forks: PurgedForks
 
     async def find(self, context_id: str, prefix: str) -> Reach:
         """Return a context's descendants, and make its unfinished forks start over. Raises
@@ -105,6 +107,14 @@ class Descendants:
         for error in reach.failed_shards.values():
             raise error
         return [fork for fork in forks if fork.is_own]
+
+    async def nearest_forks(self, source: ForkSource, prefix: str) -> list[Descendant]:
+        """Return the descendants of a purged context that have no existing ancestor below it,
+        whoever owns them. Raises `OutcomeUnknown`."""
+        reach = Reach()
+        forks = await self._search(source, prefix, [source.id], reach)
+        reach.require_complete()
+        return [fork for fork in forks if len(fork.inherited) == 1]
 
     async def cancel_forks(self, source_ids: Collection[str]) -> None:
         """Make the unfinished forks of these contexts start over. Raises `OutcomeUnknown`."""
@@ -160,12 +170,15 @@ class Descendants:
         # A node of the previous release would ignore the filter by ancestor.
         has_records = await self.feature_level.has(ANCESTRY_LEVEL)
         tree = _Tree(source)
+        if has_records:  # Before the lists, which show what a task has recorded once it has ended.
+            for tasks in await self._in_shards(self.purged_forks.purged_forks_in_shard, reach):
+                tree.add_purged([task for task in tasks or () if task.source.id.startswith(prefix)])
         for parent in tree.walk():
-            if has_records and parent.root_id not in tree.root_ids:
+            if has_records and (parent.id, parent.uid) not in tree.in_family:
                 family = ListContexts(prefix, "any", ancestor=(parent.root_id, parent.id))
                 tree.add_family(parent.root_id, await self._list(family, reach))
             # This takes a search for each fork, so it leaves out the many that others may have.
-            if parent.owner in (source.owner, None):
+            if parent.owner in (source.owner, None) or parent in tree.purged:
                 for view in await self._list(older_forks.candidates(parent.id, prefix), reach):
                     if (seq := older_forks.inherited_seq(view, parent.created_at)) is not None:
                         tree.add_child(parent, view, seq)
@@ -191,7 +204,8 @@ class Descendants:
 
 
 class _Child(NamedTuple):
-    view: ContextView
+    fork: ContextView | ForkSource
+    """A `ForkSource` stands for a purged fork that has not handed its sources on yet."""
     seq: int
     """The last seq that it has inherited from its parent."""
 
@@ -201,20 +215,42 @@ class _Tree:
 
     def __init__(self, source: ForkSource) -> None:
         self.descendants: list[Descendant] = []
-        self.root_ids: set[str] = set()
+        self.in_family: set[tuple[str, str]] = set()
+        """The ids and uids of the forks whose recorded descendants have been added."""
+        self.purged: set[ForkSource] = set()
         self._source = source
         self._children: defaultdict[tuple[str, str], list[_Child]] = defaultdict(list)
+        self._by_source: defaultdict[str, list[tuple[EarlierSource, _Child]]] = defaultdict(list)
         self._existing = {(source.id, source.uid)}
 
     def add_family(self, root_id: str, views: Collection[ContextView]) -> None:
-        """Add the recorded descendants of the first context with this root that the walk meets."""
-        self.root_ids.add(root_id)
+        """Add the recorded descendants of a context that has this root."""
         self._existing.update((view.id, (view.ancestry or NO_ANCESTRY).uid) for view in views)
         for view in views:
-            for ancestor in reversed((view.ancestry or NO_ANCESTRY).ancestors):
+            ancestry = view.ancestry or NO_ANCESTRY
+            if ancestry.root_id(view.id) == root_id:
+                self.in_family.add((view.id, ancestry.uid))
+            self._add_by_sources(view, ancestry.earlier_sources)
+            for ancestor in reversed(ancestry.ancestors):
                 if (key := (ancestor.id, ancestor.uid)) in self._existing:
                     self._children[key].append(_Child(view, ancestor.seq))
                     break
+
+    def add_purged(self, tasks: Collection[ForkTask]) -> None:
+        for task in tasks:
+            self.purged.add(task.source)
+            self._add_by_sources(task.source, task.earlier_sources)
+
+    def _add_by_sources(
+        self, fork: ContextView | ForkSource, sources: Collection[EarlierSource]
+    ) -> None:
+        for source in sources:
+            self._by_source[source.id].append((source, _Child(fork, source.seq)))
+
+    def _children_of(self, parent: ForkSource) -> list[_Child]:
+        named = self._by_source[parent.id]
+        earlier = [child for source, child in named if source.forked_at >= parent.created_at]
+        return [*self._children[parent.id, parent.uid], *earlier]
 
     def add_child(self, parent: ForkSource, view: ContextView, seq: int) -> None:
         self._children[parent.id, parent.uid].append(_Child(view, seq))
@@ -222,23 +258,28 @@ class _Tree:
     def walk(self) -> Iterator[ForkSource]:
         """Yield the context and its descendants. The children of each are read when the caller
         resumes, so it can add them first."""
-        source, seen = self._source, {self._source.id}  # Metadata and imports can form a circle.
-        pending = deque([(source, dict[str, int]())])
+        source = self._source
+        seen = set[tuple[str, str]]()  # Metadata and imports can form a circle.
+        # Each entry has what it has inherited, and whether it stands for a purged fork.
+        pending = deque([(source, dict[str, int](), False)])
         while pending:
-            parent, above = pending.popleft()
+            parent, above, is_purged = pending.popleft()
             self._existing.add((parent.id, parent.uid))
             yield parent
-            for view, seq in self._children[parent.id, parent.uid]:
-                if view.id not in seen:
-                    seen.add(view.id)
-                    inherited = {id: min(last, seq) for id, last in above.items()}
+            for child, seq in self._children_of(parent):
+                fork = child if isinstance(child, ForkSource) else _as_source(child)
+                if fork.id == source.id or (fork.id, fork.uid) in seen:
+                    continue
+                seen.add((fork.id, fork.uid))
+                inherited = {id: min(last, seq) for id, last in above.items()}
+                if not is_purged:
                     inherited[parent.id] = seq
-                    fork, is_own = _as_source(view), _is_own(view, source)
-                    last_seq = inherited[source.id]
+                if not isinstance(child, ForkSource):
+                    is_own, last_seq = _is_own(child, source), inherited[source.id]
                     self.descendants.append(
-                        Descendant(view.id, last_seq, is_own, inherited, fork.uid)
+                        Descendant(fork.id, last_seq, is_own, inherited, fork.uid)
                     )
-                    pending.append((fork, inherited))
+                pending.append((fork, inherited, isinstance(child, ForkSource)))
 
 
 def _as_source(view: ContextView) -> ForkSource:

@@ -24,7 +24,7 @@ from context_node.jobs.backup.errors import BackupRefused
 from context_node.jobs.backup.file_contents import is_corrupt_file
 from context_node.jobs.backup.format import versions_at
 from context_node.jobs.backup.pages import Origin
-from context_node.jobs.backup.resharding import DELETION, cluster_id_in
+from context_node.jobs.backup.resharding import DELETION, KEEPS_FORKS, cluster_id_in
 from context_node.jobs.backup.row_checks import check_policy
 from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.feature_level import FeatureLevel
@@ -38,6 +38,7 @@ from context_node.service.privacy.withholdings import Withholdings
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.transfer.lineages import Lineages
 from context_node.service.transfer.loads import Loads, check_countable
+from context_node.service.transfer.unsaved_erasures import keep_erasures_since
 from context_node.state.api.ancestry import ANCESTRY_LEVEL
 from context_node.state.api.context_keys import ContextKey
 from context_node.state.api.errors import (
@@ -51,7 +52,7 @@ from context_node.state.api.errors import (
 from context_node.state.apply.loads import check_can_restore, has_same_settings, is_restoring
 from context_node.state.apply.long_windows import LARGE_PREAMBLE_BYTES
 from context_node.state.shard.accounts import RestoreUsage
-from context_node.state.shard.audit import Actor, AuditEvent, RestoreEvents
+from context_node.state.shard.audit import SAVED_ERASURES_LEVEL, Actor, AuditEvent, RestoreEvents
 from context_node.state.shard.clock_resets import SKEW_MS
 from context_node.state.shard.cluster_state import BackupRecord, NoteBackup
 from context_node.state.shard.commands import PolicyRecord, RestorePolicies, Tombstone
@@ -176,6 +177,16 @@ class Backups(Operations):
         recorded."""
         system = self.shards.replica(SYSTEM_SHARD)
         accepted(await system.propose(NoteBackup(self.now_ms(), record)))
+        if await self.feature_level.has(SAVED_ERASURES_LEVEL):
+            # Each backup begins by saving the erasures. The shards' clocks may be behind its own.
+            since_ms = record.started_at_ms - SKEW_MS
+            await self._on_all_shards(partial(self.keep_erasures, since_ms=since_ms))
+
+    @write(On.SHARD_LEADER)
+    async def keep_erasures(self, shard: int, since_ms: int) -> None:
+        """Make a shard keep the records of all erasures from this time on."""
+        await self.feature_level.require(SAVED_ERASURES_LEVEL, "Records of saved erasures")
+        await keep_erasures_since(await self.shards.current(shard), since_ms, self.now_ms())
 
     async def _archived(self, replica: Replica, query: pages.ArchivedQuery) -> bytes:
         row = replica.store.context_by_ordinal(query.ordinal)
@@ -360,8 +371,9 @@ class Backups(Operations):
         self, shard: int, backup: str, erasures: list[tuple[str, int | str]], actor: Actor
     ) -> None:
         """Erase again what was erased after the backup was made, so that a restore does not bring
-        it back. Each erasure is (context id, seq), where seq 0 means the whole context, or
-        (context id, member). With `DELETION`, only a deleted context's public forks are closed.
+        it back. Each erasure is (context id, seq), where seq 0 or `KEEPS_FORKS` means the whole
+        context, or (context id, member). With `DELETION`, only a deleted context's public forks are
+        closed.
 
         Call this after all shards have their data, and before they reopen to clients. Raises
         `Unprocessable` if the restore has not begun.
@@ -370,17 +382,16 @@ class Backups(Operations):
         progress = replica.machine.restore
         is_restoring(progress, backup)
         restored = progress.incarnation_base
-        names = [name for name, seq in erasures if seq == 0]
+        names = [name for name, seq in erasures if seq in (0, KEEPS_FORKS)]
         # The backup has the forks as they were before the purge, which may have closed them.
         closes = await self.feature_level.has(ANCESTRY_LEVEL)
         tenant_of = self.writes.quote_cleanups.tenants.of
+        prefixes = {name: tenant_of(name) for name, seq in erasures if seq == 0 and closes}
         for start in range(0, len(names), PURGED_AT_ONCE):
             await take_turn()
             some = names[start : start + PURGED_AT_ONCE]
             purges = [
-                self.writes.purge_command(
-                    replica, name, actor, restored, tenant_of(name) if closes else None
-                )
+                self.writes.purge_command(replica, name, actor, restored, prefixes.get(name))
                 for name in some
             ]
             await purge_all(replica, purges)
@@ -389,7 +400,7 @@ class Backups(Operations):
                 await self.memberships.erase_restored(replica, name, erased, actor)
             elif erased == DELETION:
                 await self._close_forks_again(replica, name, tenant_of(name))
-            elif erased:
+            elif erased > 0:
                 await self.withholdings.withhold_restored(replica, name, erased)
                 await self.erasures.erase_restored(replica, name, restored, erased, actor)
 
@@ -413,6 +424,9 @@ class Backups(Operations):
         replica = await self.shards.current(shard)
         is_restoring(replica.machine.restore, backup)
         accepted(await replica.propose(RestoreEvents(self.now_ms(), total, skipped, events)))
+        if shard != SYSTEM_SHARD and await self.feature_level.has(SAVED_ERASURES_LEVEL):
+            # The backup can be restored again, and lacks all that this cluster will erase.
+            await keep_erasures_since(replica, 0, self.now_ms())
 
     @read(On.SHARD_REPLICA)
     async def shard_restore(self, shard: int) -> ShardRestore:

@@ -123,8 +123,8 @@ class MissedErasures(Operations):
         records = known.records_of(subject_hash(context_id), meta)
         # A context that was idle in the original has not expired if it is in use here.
         is_used = meta.updated_at_ms >= replica.machine.restore.incarnation_base
-        if any(not record.seq and not (record.is_expiry and is_used) for record in records):
-            return await self._purge(replica, key)
+        if purges := [at for at in records if not at.seq and not (at.is_expiry and is_used)]:
+            return await self._purge(replica, key, all(purge.keeps_forks for purge in purges))
         for record in records:
             if record.seq:
                 with suppress(ContextNotFound, MessageNotFound):
@@ -133,12 +133,11 @@ class MissedErasures(Operations):
             if known.records_of(member_hash(context_id, user), meta) and replica.find(key):
                 await self.memberships.erase_restored(replica, context_id, user, _ACTOR)
 
-    async def _purge(self, replica: Replica, key: ContextKey) -> None:
+    async def _purge(self, replica: Replica, key: ContextKey, keeps_forks: bool) -> None:
         context_id, incarnation = key.id, key.incarnation
         await self.writes.before_purge([(context_id, None)])
-        # As in a restore, the public forks close, because the original's purge may have done that.
-        tenant = self.tenants.of(context_id)
-        purge = self.writes.purge_command(replica, context_id, _ACTOR, incarnation, tenant)
+        prefix = None if keeps_forks else self.tenants.of(context_id)
+        purge = self.writes.purge_command(replica, context_id, _ACTOR, incarnation, prefix)
         async with self.writes.cleaning_quotes(context_id):
             await purge_all(replica, [purge])
 

@@ -18,8 +18,10 @@ ANCESTORS_MAX: Final = 64
 """A fork with more ancestors records its root and the nearest ones. The others are found through
 the records of those."""
 
+ID_CHARS_MAX: Final = 1_024
+
 Uid = Annotated[str, Meta(max_length=32)]
-AncestorId = Annotated[str, Meta(min_length=1, max_length=1_024)]
+AncestorId = Annotated[str, Meta(min_length=1, max_length=ID_CHARS_MAX)]
 
 
 class Ancestor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -29,6 +31,16 @@ class Ancestor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id: AncestorId
     uid: Uid
     seq: Count
+
+
+class EarlierSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A chat from which a fork has messages through a purged fork of release 0.6 or earlier."""
+
+    id: AncestorId
+    forked_at: Annotated[str, Meta(max_length=40)]
+    """The `created_at` of the purged fork. A later chat with this id is not the source."""
+    seq: Count
+    """The last seq that the fork has inherited from it."""
 
 
 class Closure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -54,13 +66,18 @@ class Ancestry(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     all of them are restored, unless somebody has set its visibility."""
     closed_forks: bool = False
     """True for a deleted context whose deletion has made its public forks private."""
+    earlier_sources: Annotated[tuple[EarlierSource, ...], Meta(max_length=ANCESTORS_MAX)] = ()
+    """The sources of this fork's purged ancestors from release 0.6 or earlier, the nearest last."""
 
     def root_id(self, own_id: str) -> str:
         """Return the id under which the forks of this context are indexed."""
         return self.ancestors[0].id if self.ancestors else own_id
 
     def may_descend_from(self, root_id: str, ancestor_id: str) -> bool:
-        """Whether this fork has this root, and names this ancestor or had no room for it."""
+        """Whether this fork has this root, and names this ancestor or had no room for it. An
+        earlier source counts whatever its root is."""
+        if any(each.id == ancestor_id for each in self.earlier_sources):
+            return True
         ids = [each.id for each in self.ancestors]
         return ids[:1] == [root_id] and (ancestor_id in ids or len(ids) >= ANCESTORS_MAX)
 

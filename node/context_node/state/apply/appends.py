@@ -609,6 +609,8 @@ def _add_messages(
         elif message.hidden and replaced is None:
             hiding = meta.history.hiding or Hiding()
             meta.history.hiding = hiding.with_hidden([(item.seq, item.seq)], meta.version)
+            if item.pinned and revision > 6:  # The tree keeps the pin until the message is shown.
+                meta.tree = msgspec.structs.replace(meta.tree, pins=(*meta.tree.pins, item.seq))
         elif item.is_plain and not precedes:
             window.join_plain(item)
         else:

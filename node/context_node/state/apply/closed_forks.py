@@ -8,10 +8,10 @@ carries out. Only commands of feature level 7 reach any of this.
 import msgspec
 from msgspec.structs import replace
 
-from context_node.state.api.ancestry import Closure
+from context_node.state.api.ancestry import Closure, EarlierSource
 from context_node.state.shard.commands import CloseFork, PutConfig
 from context_node.state.shard.context import Context, ContextMeta
-from context_node.state.shard.fork_sources import ForkTask, fork_source
+from context_node.state.shard.fork_sources import ForkSource, ForkTask, fork_source
 from context_node.state.shard.members import PRIVATE, PUBLIC, VISIBILITY, is_public
 from context_node.state.shard.shard_state import Event, ShardState
 from context_windows.messages.parts import encode_json
@@ -21,11 +21,10 @@ from context_windows.window.items import timestamp
 def add_task(state: ShardState, index: int, context: Context, closed_prefix: str | None) -> None:
     """Leave the task to close a context's forks under `closed_prefix`, or to reopen them."""
     meta, closes = context.meta, closed_prefix is not None
-    metadata, created_at = msgspec.json.decode(meta.metadata), timestamp(meta.began_at_ms)
-    source = fork_source(context.id, meta.full_ancestry, metadata, created_at)
+    source = _as_source(context)
     if meta.ancestry.closed_forks != closes:
         meta.ancestry = replace(meta.ancestry, closed_forks=closes)
-        _note_change(state, context)
+        note_change(state, context)
     task = ForkTask(source, meta.revision, closes, closed_prefix or "")
     if not closes:  # A repeat of an unfinished deletion would close the forks again.
         for earlier, each in [*state.fork_tasks.items()]:
@@ -33,6 +32,21 @@ def add_task(state: ShardState, index: int, context: Context, closed_prefix: str
                 del state.fork_tasks[earlier]
     if task not in state.fork_tasks.values():  # A client may retry for as long as a shard is down.
         state.fork_tasks[index] = task
+
+
+def add_sources_to_task(
+    state: ShardState, index: int, context: Context, sources: tuple[EarlierSource, ...]
+) -> None:
+    """Leave the task to record `sources` in the forks of a context that the entry purges."""
+    closes_nothing = ForkTask(_as_source(context), context.meta.revision, True, None)
+    task = state.fork_tasks.get(index, closes_nothing)
+    state.fork_tasks[index] = replace(task, earlier_sources=sources)
+
+
+def _as_source(context: Context) -> ForkSource:
+    meta = context.meta
+    metadata, created_at = msgspec.json.decode(meta.metadata), timestamp(meta.began_at_ms)
+    return fork_source(context.id, meta.full_ancestry, metadata, created_at)
 
 
 def close_fork(state: ShardState, command: CloseFork) -> Event | None:
@@ -45,7 +59,7 @@ def close_fork(state: ShardState, command: CloseFork) -> Event | None:
     meta.ancestry = replace(meta.ancestry, closed_by=closures)
     visibility = PRIVATE if closures else PUBLIC
     meta.metadata = encode_json(msgspec.json.decode(meta.metadata) | {VISIBILITY: visibility})
-    _note_change(state, context)
+    note_change(state, context)
     return Event("configured", context.id)
 
 
@@ -77,7 +91,7 @@ def forget_closures(meta: ContextMeta) -> None:
     meta.ancestry = replace(meta.ancestry, closed_by=())
 
 
-def _note_change(state: ShardState, context: Context) -> None:
+def note_change(state: ShardState, context: Context) -> None:
     """Backups and the archive copy a new revision. This is no activity, so the time of the last
     write stays, and with it the expiry."""
     context.meta.revision += 1

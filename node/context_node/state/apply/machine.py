@@ -23,11 +23,13 @@ from context_node.state.apply.appends import append
 from context_node.state.apply.archive_positions import note_archived, use_archive
 from context_node.state.apply.checks import check_active, check_basis, conflict
 from context_node.state.apply.closed_forks import (
+    add_sources_to_task,
     add_task,
     close_fork,
     forget_closures,
     sets_visibility,
 )
+from context_node.state.apply.earlier_sources import add_sources, sources_to_pass_on
 from context_node.state.apply.erasures import erase
 from context_node.state.apply.files import apply_file_command
 from context_node.state.apply.loads import (
@@ -64,7 +66,7 @@ from context_node.state.apply.turns import append_to_turn, stop_turn_if_gone
 from context_node.state.apply.user_merges import merge_user
 from context_node.state.apply.write_times import before_command, note_writes
 from context_node.state.shard.accounts import EraseUsage, RestoreUsage
-from context_node.state.shard.audit import EVENT_BYTES, NoteCall, RestoreEvents
+from context_node.state.shard.audit import EVENT_BYTES, NoteCall, NoteSavedErasures, RestoreEvents
 from context_node.state.shard.changes import NOTHING_FOUND, Found
 from context_node.state.shard.clock_resets import reset_times
 from context_node.state.shard.cluster_state import (
@@ -77,6 +79,7 @@ from context_node.state.shard.cluster_state import (
 )
 from context_node.state.shard.commands import (
     AddMembers,
+    AddSources,
     AppendMessages,
     BeginRun,
     BeginWithdrawal,
@@ -235,6 +238,8 @@ class Machine(ShardState):
                 return self._purge(index, command)
             case CloseFork():
                 return Done(), close_fork(self, command)
+            case AddSources():
+                add_sources(self, command)
             case AddMembers():
                 return Done(), add_members(self, command)
             case RemoveMembers():
@@ -318,6 +323,8 @@ class Machine(ShardState):
                 return Done(), Event("configured", context.id)
             case NoteCall():
                 self.changes.audit.append((replace(command.event, at_ms=self.clock_ms), ""))
+            case NoteSavedErasures():
+                self.note_saved_erasures(command.number)
             case NoteUsage():
                 self._note_usage(command)
             case EraseUsage():
@@ -523,13 +530,17 @@ class Machine(ShardState):
                 raise Unavailable("The clock has jumped.")
             if not self.has_expired(context.meta, command.at_ms, is_applying=True):
                 raise conflict(context, "The context has not expired.")
+        is_previous = previous_rules.apply_to(command.rules.compaction_revision, up_to=6)
         if self.restore.backup != CANCELLED:  # The next restore of the backup would repeat it.
-            self.record_erasure(context, command.actor)
+            closes = command.closed_prefix is not None or context.meta.ancestry.closed_forks
+            self.record_erasure(context, command.actor, keeps_forks=not (closes or is_previous))
         if command.is_archived:
             self.erasures[context.id, context.meta.incarnation] = None
         if command.closed_prefix is not None:
             add_task(self, index, context, command.closed_prefix)
-        if not previous_rules.apply_to(command.rules.compaction_revision, up_to=6):
+        if not is_previous:
+            if sources := sources_to_pass_on(context.meta):
+                add_sources_to_task(self, index, context, sources)
             # The next context with this id needs another uid, even if the clock stands still.
             self.clock_ms = max(self.clock_ms, context.meta.created_at_ms + 1)
         self.remove(context)

@@ -12,7 +12,11 @@ from typing import Final, Literal
 import msgspec
 
 EVENTS_MAX: Final = 100_000
-"""The number of audit events that each Raft group keeps. Older events are deleted."""
+"""The number of audit events that each Raft group keeps. Older events are deleted, unless they
+are erasures that a backup lacks."""
+
+SAVED_ERASURES_LEVEL: Final = 7
+"""The feature level from which a shard knows which of its erasures its backups lack."""
 
 EVENT_BYTES: Final = 256
 """The approximate size of a stored audit event."""
@@ -74,6 +78,8 @@ class AuditEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
     revision: int = 0
     """For a member: the context's revision after the erasure. A copy with this revision or a later
     one has the user only if they were invited again."""
+    keeps_forks: bool = False
+    """For a purge, from feature level 7 on: it has left the context's public forks public."""
 
 
 class AuditFilter(msgspec.Struct, frozen=True):
@@ -95,6 +101,14 @@ class NoteCall(msgspec.Struct, frozen=True, array_like=True, tag="audit/1"):
 
     at_ms: int
     event: AuditEvent
+
+
+class NoteSavedErasures(msgspec.Struct, frozen=True, array_like=True, tag="erasures-saved/1"):
+    """A command that records that a backup has a shard's events up to this `number`. From then on,
+    the shard keeps all later ones."""
+
+    at_ms: int
+    number: int
 
 
 class RestoreEvents(msgspec.Struct, frozen=True, array_like=True, tag="audit-restore/1"):

@@ -170,6 +170,8 @@ class Changes:
     The id says which context an erasure affected, and is empty for other events. It is only for
     logging, and stays out of the stored event because it could identify a person.
     """
+    kept_from: int | None = None
+    """Set if `saved_erasures` has changed: how many of `audit` came while it was still None."""
     restored_events: list[RestoreEvents] = field(default_factory=list)
     charges: list[Charge] = field(default_factory=list)
     usage: list[UsageChange] = field(default_factory=list)

@@ -18,14 +18,21 @@ from typing import Any, Final, Literal
 import msgspec
 
 from context_node.state.api.accounts import ACCOUNTS_LEVEL
-from context_node.state.api.ancestry import ANCESTRY_LEVEL, Ancestry, Closure
+from context_node.state.api.ancestry import ANCESTRY_LEVEL, Ancestry, Closure, EarlierSource
 from context_node.state.api.chat_lists import CHAT_LISTS_LEVEL
 from context_node.state.api.searches import Coverage, Recall, Skipped
 from context_node.state.api.usage import Payer
 from context_node.state.records import record_encoder
 from context_node.state.shard.accounts import EraseUsage, RestoreUsage
 from context_node.state.shard.approvals import Approvals
-from context_node.state.shard.audit import Actor, AuditEvent, NoteCall, RestoreEvents
+from context_node.state.shard.audit import (
+    SAVED_ERASURES_LEVEL,
+    Actor,
+    AuditEvent,
+    NoteCall,
+    NoteSavedErasures,
+    RestoreEvents,
+)
 from context_node.state.shard.cluster_state import ClusterCommand
 from context_node.state.shard.file_state import FileCommand
 from context_node.state.shard.hiding import Hiding
@@ -534,6 +541,14 @@ class CloseFork(ContextWrite, frozen=True, tag="close-fork/1"):
     closes: bool
 
 
+class AddSources(ContextWrite, frozen=True, tag="fork-sources/1"):
+    """A command that records the sources of a purged ancestor in a fork. It has no effect unless
+    the fork has this `uid`."""
+
+    uid: str
+    sources: tuple[EarlierSource, ...]
+
+
 class EndForkTasks(msgspec.Struct, frozen=True, array_like=True, tag="fork-tasks-end/1"):
     """A command that marks the tasks for forks as finished, which the entries with these `indexes`
     have left."""
@@ -870,6 +885,7 @@ ContextCommand = (
     | WithdrawQuotes
     | WithholdMessages
     | CloseFork
+    | AddSources
     | AddMembers
     | RemoveMembers
     | EraseMember
@@ -908,6 +924,7 @@ Command = (
     | NoteUsage
     | EraseUsage
     | RestoreUsage
+    | NoteSavedErasures
     | RestoreEvents
     | WatchRetention
     | ForgetKeys
@@ -1019,6 +1036,8 @@ uses it from the start."""
 
 SINCE: Final[Mapping[type, int]] = {
     CloseFork: ANCESTRY_LEVEL,
+    AddSources: ANCESTRY_LEVEL,
+    NoteSavedErasures: SAVED_ERASURES_LEVEL,
     EndForkTasks: ANCESTRY_LEVEL,
     AddMembers: MEMBERS_LEVEL,
     RemoveMembers: MEMBERS_LEVEL,

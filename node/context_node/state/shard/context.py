@@ -1066,7 +1066,9 @@ def flags(meta: ContextMeta) -> list[str]:
     days = [day_flag(*newest) for newest in newest_times(meta.history.marked).items()]
     # Each append updates all terms of its context, so only the root of a fork gets one.
     roots = [root_flag(root.id) for root in meta.ancestry.ancestors[:1]]
-    return [*problems(meta), *turn, *days, *roots]
+    # An earlier source has no ancestors, so its forks are searched for under its own id.
+    roots += [root_flag(source.id) for source in meta.ancestry.earlier_sources]
+    return [*problems(meta), *turn, *days, *dict.fromkeys(roots)]
 
 
 def root_flag(root_id: str) -> str:

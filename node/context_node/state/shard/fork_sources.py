@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from context_node.state.api.ancestry import Ancestry, Closure
+from context_node.state.api.ancestry import Ancestry, Closure, EarlierSource
 from context_node.state.shard.members import OWNER, user_id
 
 
@@ -28,8 +28,10 @@ class ForkTask(msgspec.Struct, frozen=True):
     revision: int
     """The source's revision, which orders its deletions and restores."""
     closes: bool
-    prefix: str = ""
-    """Only forks whose ids begin with it are changed."""
+    prefix: str | None = ""
+    """Only forks whose ids begin with it are closed or reopened. None leaves them all."""
+    earlier_sources: tuple[EarlierSource, ...] = ()
+    """After a purge: the sources that its nearest forks must record."""
 
     @property
     def closure(self) -> Closure:

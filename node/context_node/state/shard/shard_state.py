@@ -165,6 +165,8 @@ class ShardState:
         Each key is `(context id, incarnation)`. An id can be reused after deletion, and the
         incarnation number says which use is meant.
         """
+        self.saved_erasures: int | None = None
+        """The number of the last audit event that a backup has saved, or None without a backup."""
         self.fork_tasks: dict[int, ForkTask] = {}
         """The deletions and restores that have not reached all forks yet, in the order of the log
         indexes that are their keys."""
@@ -643,7 +645,9 @@ class ShardState:
         expires_at_ms = self.expires_at_ms(meta, is_applying=is_applying)
         return expires_at_ms is not None and expires_at_ms <= now_ms
 
-    def record_erasure(self, context: Context, actor: Actor, seq: int = 0) -> None:
+    def record_erasure(
+        self, context: Context, actor: Actor, seq: int = 0, *, keeps_forks: bool = False
+    ) -> None:
         """Write to the audit log that message `seq` was erased, or the whole context if `seq` is 0.
         These entries are also used to erase the data again after an older backup is restored."""
         meta = context.meta
@@ -657,8 +661,15 @@ class ShardState:
             incarnation=meta.incarnation,
             created_at_ms=meta.created_at_ms,
             reached_ms=self.reached_ms,
+            keeps_forks=keeps_forks,
         )
         self.changes.audit.append((event, context.id))
+
+    def note_saved_erasures(self, number: int) -> None:
+        """Keep the audit events after this one, and let the others go when the log is full."""
+        if self.changes.kept_from is None:
+            self.changes.kept_from = len(self.changes.audit) if self.saved_erasures is None else 0
+        self.saved_erasures = max(number, self.saved_erasures or 0)
 
     def record_member_erasure(self, context: Context, actor: Actor, user: str) -> None:
         """As `record_erasure`, for a member of the context."""

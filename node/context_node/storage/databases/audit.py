@@ -1,7 +1,7 @@
 """Stores and queries a shard's audit log, which records actions such as erasing a context.
 
 New events are numbered from 1. Numbers are never reused, and timestamps never decrease. When the
-log is full, the lowest numbers are deleted first.
+log is full, the lowest numbers are deleted first, but no erasure that a backup lacks.
 
 Events restored from a backup are numbered 0 and below, so that they are not mistaken for new ones.
 """
@@ -36,15 +36,21 @@ class NumberedEvent(NamedTuple):
 
 
 def add_events(
-    connection: apsw.Connection, own: Sequence[AuditEvent], restored: Sequence[RestoreEvents]
+    connection: apsw.Connection,
+    own: Sequence[AuditEvent],
+    restored: Sequence[RestoreEvents],
+    saved: int | None,
 ) -> None:
     """Store a shard's new audit events (`own`) and those `restored` from a backup. If there are
-    more than `EVENTS_MAX`, the oldest are deleted."""
+    more than `EVENTS_MAX`, the oldest are deleted, up to the number `saved` if there is one."""
     for some in restored:
         connection.execute("DELETE FROM audit WHERE number<=?", (-some.total,))
         _put(connection, some.events, some.skipped + 1 - some.total)
     _put(connection, own, connection.execute(NEWEST).get + 1)
-    connection.execute(f"DELETE FROM audit WHERE number<=({NEWEST})-?", (EVENTS_MAX,))
+    last = connection.execute(NEWEST).get - EVENTS_MAX
+    connection.execute(
+        "DELETE FROM audit WHERE number<=?", (last if saved is None else min(last, saved),)
+    )
 
 
 def _put(connection: apsw.Connection, events: Sequence[AuditEvent], first: int) -> None:
@@ -65,6 +71,14 @@ def oldest_first(first: int, limit: int, numbers: range = OWN) -> Statement:
     """
     selected = "SELECT number, event FROM audit WHERE number>=? AND number<?"
     return f"{selected} ORDER BY number LIMIT ?", (max(first, numbers.start), numbers.stop, limit)
+
+
+def last_before(at_ms: int, after: int, limit: int) -> Statement:
+    """Return the SQL and parameters that find the number up to which all events are older than
+    `at_ms`. It reads at most `limit` events after the number `after`."""
+    some = "SELECT number, at FROM audit WHERE number>?2 ORDER BY number LIMIT ?3"
+    number = "coalesce(min(number) FILTER (WHERE at>=?1) - 1, max(number), ?2)"
+    return f"SELECT {number} FROM ({some})", (at_ms, after, limit)
 
 
 def newest_first(

@@ -170,6 +170,7 @@ class MachineRecord(msgspec.Struct, frozen=True, array_like=True):
     reports: bytes = b""
     withdrawn_indexes: dict[int, int] = {}
     fork_tasks: dict[int, ForkTask] = {}
+    saved_erasures: int | None = None
 
 
 _machines = msgspec.msgpack.Decoder(MachineRecord)
@@ -204,6 +205,7 @@ def to_applied(machine: Machine, index: int, term: int, conf_state: bytes) -> Ap
         reports=machine.reports,
         withdrawn_indexes=machine.cleanup_indexes,
         fork_tasks=machine.fork_tasks,
+        saved_erasures=machine.saved_erasures,
     )
     return Applied(index, term, conf_state, machine.clock_ms, _encode_machine(record))
 
@@ -291,7 +293,7 @@ def read_machine(applied: Applied, policies: Iterable[PolicyRow]) -> Machine:
     machine.erased_messages, machine.reached_ms = kept.erased_messages, kept.reached_ms
     machine.quote_cleanups, machine.cleanup_index = kept.withdrawals, kept.withdrawn_index
     machine.reports, machine.cleanup_indexes = kept.reports, kept.withdrawn_indexes
-    machine.fork_tasks = kept.fork_tasks
+    machine.fork_tasks, machine.saved_erasures = kept.fork_tasks, kept.saved_erasures
     for row in policies:
         stored = policy_decoder.decode(row.record)
         machine.policies[row.name] = parse_policy(stored.record, stored.users, stored.sizes)

@@ -56,6 +56,7 @@ from context_node.storage.databases.rows import (
     StateChanges,
     StateDigest,
     decode_result,
+    machine_record,
 )
 from context_node.storage.disk import REAL_DISK, DiskAccess
 from context_node.storage.errors import (
@@ -585,9 +586,12 @@ class StateStore:
         for statement, rows in _writes(flush, prepared):
             if rows:
                 many(statement, rows)
-        if changes.audit or changes.restored_events:
-            own = [event for event, _ in changes.audit]
-            add_events(self._database, own, changes.restored_events)
+        if changes.audit or changes.restored_events or changes.kept_from is not None:
+            own, first = [event for event, _ in changes.audit], changes.kept_from or 0
+            if first:  # A replica that flushed sooner has deleted what these events displace.
+                add_events(self._database, own[:first], (), None)
+            saved = machine_record(flush.applied.machine).saved_erasures
+            add_events(self._database, own[first:], changes.restored_events, saved)
         if changes.charges:
             add_charges(self._database, changes.charges)
             self._charged_days.update(each.at_ms // DAY_MS for each in changes.charges)
