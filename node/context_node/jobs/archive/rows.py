@@ -78,7 +78,7 @@ class Lineage(NamedTuple):
     """Facts about an archived chat that the SQL views in Postgres need:
 
     - Which messages are current, rather than superseded by an edit.
-    - Which messages were copied from another chat.
+    - Which messages were copied from another chat, and from which.
     """
 
     active_bounds: str | None = None
@@ -88,6 +88,8 @@ class Lineage(NamedTuple):
     The value is a Postgres array of half-open ranges: `{1,3,5,6}` means messages 1, 2 and 5.
     """
     copied_seq: int = 0
+    source_id: str | None = None
+    """The chat from which this one was forked, if its ancestry is recorded."""
 
 
 class ArchivedContext(msgspec.Struct, frozen=True, gc=False):
@@ -260,7 +262,9 @@ def context_row(
 
 def _lineage(meta: ContextMeta) -> Lineage:
     bounds = ",".join(f"{first},{last + 1}" for first, last in meta.chosen_branch.ranges)
-    return Lineage("{" + bounds + "}", meta.history.copied_seq)
+    ancestors = meta.ancestry.ancestors
+    source_id = ancestors[-1].id if ancestors else None
+    return Lineage("{" + bounds + "}", meta.history.copied_seq, source_id)
 
 
 def message_columns(messages: Sequence[ArchivedMessage]) -> tuple[list[Any], ...]:
@@ -369,8 +373,8 @@ def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
     """Encode the fields that a list of chats needs, as one JSON array per context. This lets them
     share one SQL parameter.
 
-    Each array is `[time of the last message, preview text, last copied seq]`. The third applies
-    only to a chat that began as a copy of another.
+    Each array is `[time of the last message, preview text, last copied seq, source's id]`. The last
+    two apply only to a chat that began as a copy of another.
     """
     return [
         msgspec.json.encode(
@@ -378,6 +382,8 @@ def listed_column(contexts: Sequence[ArchivedContext]) -> list[str]:
                 one.last_message_at_ms and _EPOCH + timedelta(milliseconds=one.last_message_at_ms),
                 one.preview or None,
                 one.lineage.copied_seq,
+                # An import may name any source, and Postgres cannot store U+0000.
+                one.lineage.source_id and one.lineage.source_id.replace("\0", "\ufffd"),
             )
         ).decode()
         for one in contexts

@@ -225,13 +225,13 @@ _INSERT_CONTEXTS: Final = """
     INSERT INTO {schema}.contexts AS held (
         context_id, incarnation, archived_seq, revision, status, metadata, created_at, updated_at,
         node_data, node_preamble, shard, last_message_at, preview,
-        active_bounds, copied_seq, lineage_revision
+        active_bounds, copied_seq, lineage_revision, source_id
     )
     SELECT
         context_id, incarnation, archived_seq, revision, status,
         metadata::jsonb, created_at, updated_at, node_data,
         node_preamble, $11::integer, (listed->>0)::timestamptz, listed->>1,
-        active_bounds::bigint[], (listed->>2)::bigint, revision
+        active_bounds::bigint[], (listed->>2)::bigint, revision, listed->>3
     FROM unnest(
         $1::text[], $2::bigint[], $3::bigint[], $4::bigint[], $5::text[], $6::text[], $7::text[],
         $8::timestamptz[], $9::timestamptz[], $10::bytea[], $12::bytea[], $LISTED::jsonb[]
@@ -258,6 +258,7 @@ _OR_UPDATE_CONTEXTS: Final = """
         active_bounds = excluded.active_bounds,
         copied_seq = excluded.copied_seq,
         lineage_revision = excluded.lineage_revision,
+        source_id = excluded.source_id,
         archived_at = now(),
         node_data = excluded.node_data,
         node_preamble = coalesce(excluded.node_preamble, held.node_preamble)

@@ -50,7 +50,8 @@ VIEWS: Final = (
             "message_count": "The number of its rows in `chat_messages`, on all branches.",
             "is_deleted": "Whether the chat is deleted. A deleted chat stays in all views until"
             " it is purged.",
-            "forked_from": "The chat from which this one was forked, as its metadata says.",
+            "forked_from": "The chat from which this one was forked. For a fork from before release"
+            " 0.7, it is what the metadata says.",
             "metadata": "The chat's metadata, as JSON.",
         },
     ),

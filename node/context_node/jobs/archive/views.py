@@ -418,6 +418,15 @@ _HOSTED_TOOLS: Final = _TOOL_PARTS.replace("CREATE", "CREATE OR REPLACE").replac
     "jsonb_array_elements(body->'parts')", f"jsonb_array_elements({_COMMON_PARTS})"
 )
 
+# Forks from before 0.7 have no recorded ancestry, so only their metadata names their source.
+_SOURCES: Final = "ALTER TABLE {schema}.contexts ADD source_id text;" + _TITLES.replace(
+    "metadata->>'forked_from'",
+    """coalesce(source_id, CASE
+        WHEN copied_seq > 0 OR jsonb_typeof(metadata->'forked_at_seq') = 'number'
+            THEN metadata->>'forked_from'
+    END)""",
+)
+
 STEPS: Final = (
     _TABLES,
     _MESSAGE_BODIES,
@@ -433,6 +442,7 @@ STEPS: Final = (
     _TITLES,
     _RATINGS,
     _HOSTED_TOOLS,
+    _SOURCES,
 )
 """The SQL migrations that create the archive's Postgres views. Each runs once, in this order. The
 number already run is stored as `view_steps` in the `meta` table."""
