@@ -101,7 +101,7 @@ class Restorer:
         """The names of the policies found in the Postgres archive that is being restored."""
         self._done = 0
         self._known = known
-        self._uploader = Uploader(client, archive, self._count)
+        self._uploader = Uploader(client, archive, self._count, progress.say)
 
     async def check_target(self) -> bool:
         """Return whether the cluster is empty. If not, raise `CannotStart`, unless this resumes a

@@ -10,25 +10,30 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
+from context_node.base.config.settings import HttpLimits
 from context_node.cli.remote.client import context_path
 from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
-from context_node.jobs.backup.copies import ContextCopy, chunks
+from context_node.jobs.backup.copies import ContextCopy, chunks, new_window
 from context_node.jobs.backup.row_checks import MALFORMED
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.context import (
     ContextMeta,
     CopiedMessage,
     WindowRecord,
+    encode_record,
     read_record,
     read_unsealed,
 )
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch, name_within
 from context_node.state.shard.member_records import known_users
 from context_node.state.shard.rating_rows import only_of_members
+from context_windows.window.extents import Summary
 from contextstore import AsyncStore
 
 PART_BYTES = 512 * 1024
+REQUEST_BYTES_MAX = HttpLimits().restore_bytes_max
 MSGPACK = "application/msgpack"
 _REPAIR = "Restore its rows from a backup, and run `contextstore archive restore --resume`."
 _pack = msgspec.msgpack.Encoder().encode
@@ -154,6 +159,7 @@ class Uploader:
 
     Args:
         count: Receives the progress: messages that are done, messages that were sent, and bytes.
+        say: Receives the warnings for the user.
         backup: The id of the running restore of a backup that the uploads are part of, if any.
     """
 
@@ -162,9 +168,11 @@ class Uploader:
         client: AsyncStore,
         archive: ArchiveReader,
         count: Callable[[int, int, int], None],
+        say: Callable[[str], None],
         backup: str = "",
     ) -> None:
         self._client, self._archive, self._count, self._backup = client, archive, count, backup
+        self._say = say
 
     async def upload(
         self, context: Restorable, erasures: list[int], policies: Container[str]
@@ -184,10 +192,18 @@ class Uploader:
                     part = LoadPart(part.name, part.number + 1, [])
                 part.batches.append(batch)
             completion = await self._completion(context, copy, erasures, policies)
+            is_cut = completion.is_rebuilt
+            if is_too_large := len(_pack((part, completion))) > REQUEST_BYTES_MAX:
+                completion = _without_summaries(completion)
         except MALFORMED as error:
             raise ContextFailed("It cannot be read; it may be of a newer version.") from error
         await self._send(context.row.id, part, completion)
-        return completion.is_rebuilt
+        if is_too_large:
+            self._say(
+                f"Warning: the summaries of {context.row.id} are too large to restore. Its window"
+                " was rebuilt from its newest messages."
+            )
+        return is_cut
 
     async def _batches(self, context: Restorable, copy: ContextCopy) -> AsyncIterator[RowBatch]:
         """Yield a context's archived messages and files, in batches for upload to the cluster.
@@ -228,6 +244,15 @@ class Uploader:
     async def _send(self, context_id: str, part: LoadPart, completion: Completion | None) -> None:
         path = context_path(context_id) + "/restore"
         await self._client.request("POST", path, _pack((part, completion)), content_type=MSGPACK)
+
+
+def _without_summaries(completion: Completion) -> Completion:
+    """Shrink a record that no request can carry. Only the summaries have no limit of bytes, and the
+    messages that they stand for are in the history."""
+    meta, window = read_record(completion.end.record)
+    extents = [extent for extent in window.extents if type(extent) is not Summary]
+    record = encode_record(meta, new_window(extents, meta.version, window.speakers))
+    return replace(completion, end=replace(completion.end, record=record), is_rebuilt=True)
 
 
 async def _page(archive: ArchiveReader, context: Restorable, first: int) -> list[CopiedMessage]:

@@ -115,8 +115,9 @@ class Extension:
         Raises `ArchiveError` or `ContextStoreError` if the archive or the cluster is unavailable.
         """
         totals = await self._archive.totals(first_shard=self._rows.first_shard)
-        uploader = Uploader(client, self._archive, lambda *_: None, self._sources.id)
         with ProgressBar("archive", totals.contexts, unit=" contexts", quiet=quiet) as progress:
+            backup_id = self._sources.id
+            uploader = Uploader(client, self._archive, lambda *_: None, progress.say, backup_id)
             done = 0
 
             async def recover(row: ArchivedContextRow) -> None:

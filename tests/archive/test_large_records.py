@@ -1,0 +1,49 @@
+"""A chat whose summaries do not fit into one request still gets its history back."""
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from context_node.base.config.settings import HttpLimits
+from context_node.cli.archive import uploader
+from context_node.state.api.requests import Compact
+from support.api.service_calls import append, history, message, message_texts
+from support.archive import recoveries
+from support.archive.recoveries import (
+    all_archived,
+    archived,
+    command,
+    now_ms,
+    quick_check_ins,  # noqa: F401
+)
+from support.nodes.in_process import http_api, running
+
+LIMIT = 100_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["archive", "backup"])
+async def test_a_chat_with_too_large_summaries_is_restored_without_them(
+    tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    limits = HttpLimits(restore_bytes_max=LIMIT)
+    monkeypatch.setattr(recoveries, "http_api", partial(http_api, limits=limits))
+    monkeypatch.setattr(uploader, "REQUEST_BYTES_MAX", LIMIT)
+    async with archived(tmp_path / "old", dsn) as old:
+        for name, size in ("large", LIMIT), ("small", 1):
+            await append(old.service, name, "one", "two", "three")
+            summary = message("summary", "assistant", metadata={"notes": "a" * size})
+            await old.service.compactions.compact(name, Compact([summary], covers=(1, 2)))
+        await all_archived(old, dsn)
+        expected = await history(old.service, "large")
+
+    async with running(tmp_path / "new", now_ms) as new, http_api(new.service) as api:
+        code, printed, said = await command(new.service, dsn, source, "restore")
+        assert code == 0, said
+        assert "the summaries of large are too large" in said
+        assert "lack their newest messages" not in printed
+        assert await history(new.service, "large") == expected
+        for name, texts in ("large", ["one", "two", "three"]), ("small", ["summary", "three"]):
+            window = (await api.get(f"/v1/contexts/{name}/context")).json
+            assert message_texts(window["messages"]) == texts
