@@ -179,6 +179,7 @@ class SimulatedArchive(Postgres):
     def __init__(self, server: SimulatedPostgres, process: Process) -> None:
         self._server = server
         self._process = process
+        self._first_shard = 0
 
     async def open(self, *_: object, **_options: object) -> str:
         await self._trip()

@@ -30,6 +30,11 @@ if TYPE_CHECKING:
 
 IDS_SHOWN_MAX = 20
 
+_NO_MATCH = (
+    "Nothing in the cluster matches. If a restore has left out chats of this user, add --yes to"
+    " erase them from the archive."
+)
+
 
 @dataclass(slots=True)
 class Receipt:
@@ -115,6 +120,8 @@ def erase_command(
             click.confirm(f"Erase {receipt}{usage}{comma} for good?", abort=True, err=True)
         total, receipt = receipt.contexts or None, Receipt(dry_run=False)
         resumable(send)(receipt, total)
+    elif not dry_run:
+        click.echo(_NO_MATCH, err=True)
     if as_json:
         click.echo(msgspec.json.encode(receipt).decode())
     elif dry_run:

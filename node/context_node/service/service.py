@@ -54,6 +54,7 @@ from context_node.service.privacy.former_ids import FormerIds
 from context_node.service.privacy.member_erasures import MemberErasures
 from context_node.service.privacy.memberships import Memberships
 from context_node.service.privacy.message_erasures import MessageErasures
+from context_node.service.privacy.old_rows import OldRows
 from context_node.service.privacy.purged_forks import PurgedForks
 from context_node.service.privacy.selections import Selections
 from context_node.service.privacy.threads import Threads
@@ -407,6 +408,7 @@ class Service:
             withholdings=self.withholdings,
             tenants=self.tenants,
         )
+        self.old_rows = OldRows(**common, lineages=self.lineages)
         self.forks = Forks(
             **common,
             loads=self.loads,

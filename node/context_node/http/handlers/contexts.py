@@ -178,12 +178,24 @@ async def delete_context(call: Call, context_id: str, query: DeleteQuery) -> Non
             await writes.delete_context(context_id)
         case False, str():
             await writes.delete_and_close(context_id, prefix)
-        case True, None:
-            await writes.purge_context(context_id, call.actor())
-        case True, str():
-            await writes.purge_and_close(context_id, call.actor(), prefix)
+        case True, _:
+            await _purge(call, context_id, prefix)
     if query.purge and (advice := call.service.erasure_advice):
         call.headers["X-Erasure-Advice"] = advice
+
+
+async def _purge(call: Call, context_id: str, prefix: str | None) -> None:
+    writes, actor = call.service.writes, call.actor()
+    try:
+        if prefix is None:
+            await writes.purge_context(context_id, actor)
+        else:
+            await writes.purge_and_close(context_id, actor, prefix)
+    except ContextNotFound:
+        # A restore may have left the chat out. Nothing shows then that it is a certain user's.
+        if call.user is None:
+            await call.service.old_rows.erase_chat(context_id, actor)
+        raise
 
 
 def _purge_after_ms(given: str, purges_now: bool) -> int:

@@ -114,6 +114,8 @@ async def erase_contexts(call: Call, body: ErasureBody) -> ErasureResponse:
     shared, threads = as_member.chats, as_member.threads
     if as_member.has_more:  # The next page begins after the last shard.
         page.next = PageStart(call.service.shard_map().shards, "", start.has_kept_profiles)
+    if page.next is None and not body.dry_run:
+        await call.service.old_rows.erase_selected(selectors, call.actor("selector"))
     if page.next is None and not (body.dry_run or body.keep_usage):
         await _erase_usage(call, selectors)  # Late, because a running answer would add to it.
     if page.next is None and not body.dry_run:

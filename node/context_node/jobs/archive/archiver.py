@@ -32,7 +32,8 @@ from context_node.jobs.archive.copier import (
     RepeatErasures,
     TurnResult,
 )
-from context_node.jobs.archive.errors import ArchiveError
+from context_node.jobs.archive.errors import ArchiveError, Fenced
+from context_node.jobs.archive.old_row_expiry import OldRowExpiry
 from context_node.jobs.archive.postgres import Postgres
 from context_node.jobs.backup.destination import Destination
 from context_node.state.api.errors import ApiError
@@ -130,6 +131,7 @@ class Archiver:
         self._copier = Copier(
             archive, self.counters, self.health, self._limits, now_ms, bucket, repeat_erasures
         )
+        self._old_row_expiry = OldRowExpiry(archive)
         self._is_open = False
         self._has_more = False
         self._logged: set[str] = set()
@@ -485,7 +487,11 @@ class Archiver:
             ):
                 # The leadership has changed since the round began.
                 return TurnResult()
-            return await self._copier.turn(replica, led)
+            turn = await self._copier.turn(replica, led)
+            if led.complete_ms and not turn.has_more:
+                with suppress(Fenced):  # The next leader does it.
+                    await self._old_row_expiry.step(replica, led.term, self._now_ms())
+            return turn
 
 
 def as_archive_error(error: BaseException) -> ArchiveError:

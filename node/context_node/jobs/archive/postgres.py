@@ -22,7 +22,7 @@ import asyncpg  # type: ignore[import-untyped]
 import msgspec
 
 from context_node import __version__
-from context_node.jobs.archive import accounts, owners, refills, view_comments, views
+from context_node.jobs.archive import accounts, old_rows, owners, refills, view_comments, views
 from context_node.jobs.archive import schema as sql
 from context_node.jobs.archive.connections import Connector, open_pool, uri_errors
 from context_node.jobs.archive.errors import (
@@ -44,6 +44,7 @@ from context_node.jobs.archive.rows import (
     patched_columns,
     read_erasures,
     read_messages,
+    verified,
     with_digest,
 )
 from context_node.state.shard.accounts import ERASE_USAGE, UsageRow
@@ -51,6 +52,7 @@ from context_node.state.shard.audit import AuditEvent
 from context_node.state.shard.commands import Archived, StoredMessage
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.lineage import Lineage
+from context_node.state.shard.old_rows import ERASE_OLD_ROWS, Shape, shape_of
 from context_node.storage.databases.audit import NumberedEvent
 
 logger = logging.getLogger("contextstore.archive")
@@ -250,10 +252,61 @@ class Postgres:
         async with self._statement() as connection:
             statement = self._sql(sql.PURGED_INHERITED)
             rows = await connection.fetch(statement, self._first_shard, subjects)
-        for first in range(0, len(rows), ROWS_AT_ONCE):
-            context_ids = [context_id for (context_id,) in rows[first : first + ROWS_AT_ONCE]]
+        await self.erase_old_rows(shard, term, [context_id for (context_id,) in rows])
+
+    async def erase_old_rows(self, shard: int, term: int, context_ids: list[str]) -> None:
+        """Delete the predecessors' rows of contexts. Raises `Fenced` or `ArchiveError`."""
+        for first in range(0, len(context_ids), ROWS_AT_ONCE):
+            some = context_ids[first : first + ROWS_AT_ONCE]
             async with self._fenced(shard, term) as (connection, _):
-                await self._erase_inherited(connection, context_ids, None)
+                await self._erase_inherited(connection, some, None)
+
+    async def left_out(self, after: old_rows.RowKey) -> old_rows.LeftOutPage | None:
+        """Return the next chats that only the predecessors have. Returns None if there are no
+        predecessors, or if this cluster has yet to archive the chats that it has restored."""
+        if not self._first_shard:
+            return None
+        async with self._statement() as connection:
+            if not owners.complete_ms(dict(await connection.fetch(self._sql(sql.META)))):
+                return None
+            page = self._first_shard, *after, old_rows.EXPIRY_ROWS
+            row = await connection.fetchrow(self._sql(old_rows.LEFT_OUT), *page)
+            now_ms = await connection.fetchval(old_rows.NOW_MS)
+        if row is None:
+            return old_rows.LeftOutPage([], None, now_ms)
+        last_id, last_incarnation, chats = row
+        return old_rows.LeftOutPage(chats, (last_id, last_incarnation), now_ms)
+
+    async def record(self, key: old_rows.RowKey) -> bytes | None:
+        """Return a context's record, or None if it is gone or damaged."""
+        async with self._statement() as connection:
+            node_data = await connection.fetchval(self._sql(sql.RECORD), *key)
+        return None if node_data is None else verified(node_data, *key)
+
+    async def _erase_selected(self, shard: int, term: int, events: Sequence[AuditEvent]) -> None:
+        """Delete the predecessors' rows that the `ERASE_OLD_ROWS` among these events select."""
+        by_shape: dict[Shape, list[AuditEvent]] = {}
+        for event in events:
+            if self._first_shard and event.action == ERASE_OLD_ROWS:
+                by_shape.setdefault(shape_of(event), []).append(event)
+        for shape, alike in by_shape.items():
+            async for context_ids in self._selected(shape, alike):
+                await self.erase_old_rows(shard, term, context_ids)
+
+    async def _selected(
+        self, shape: Shape, events: Sequence[AuditEvent]
+    ) -> AsyncIterator[list[str]]:
+        subjects, times = [event.subject for event in events], [event.at_ms for event in events]
+        wanted, after = (shape.prefix_length, shape.fields, subjects, times), old_rows.START
+        while True:
+            page = self._first_shard, *after, old_rows.SEARCHED_ROWS
+            async with self._statement() as connection:
+                row = await connection.fetchrow(self._sql(old_rows.SELECTED), *page, *wanted)
+            if row is None:
+                return
+            last_id, last_incarnation, context_ids = row
+            after = last_id, last_incarnation
+            yield context_ids
 
     async def _migrate(
         self, connection: Any, schema: str, lineage: Lineage | None, now_ms: int
@@ -493,11 +546,13 @@ class Postgres:
 
     async def write_erasures(self, shard: int, term: int, events: Sequence[NumberedEvent]) -> None:
         """Record in the archive which contexts and messages were erased, so that a restore does not
-        bring them back. The same transaction deletes erased sums of accounts.
+        bring them back. This also deletes erased sums of accounts, and erased old rows.
 
         `term` is this leader's Raft term. Raises `Fenced` if a newer leader has taken over the
         shard, and `ArchiveError` for other failures.
         """
+        # First, because an event is not repeated once the archive has it.
+        await self._erase_selected(shard, term, [event for _, event in events])
         rows = [
             (number, one.at_ms, one.subject, one.seq, with_digest(_encode(one), one.subject))
             for number, one in events
