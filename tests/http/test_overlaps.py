@@ -262,3 +262,66 @@ def test_the_id_of_an_event_falls_only_at_a_switch_of_the_branch() -> None:
     events = [("message", 1), ("message", 2), ("delta", 1), ("branch", 1), ("message", 3)]
     heads = [sse_envelope(ids, Frame(event, seq, b"{}"))[0] for event, seq in events]
     assert [int(head.split()[1]) for head in heads] == [1, 2, 2, 1, 3]
+
+
+async def test_an_edit_keeps_the_late_answer_to_the_question_before_it(tmp_path: Path) -> None:
+    async with served(tmp_path) as one:
+        asked = await save(one, message("qA"))
+        await save(one, message("qB"))
+        answered = await save(one, message("aA"), window_version=asked["version"])
+        await save(one, message("aB"), window_version=answered["version"])
+
+        edited = await save(one, message("qB2"), replaces="qB")
+
+        assert await texts(one) == await texts(one, "/messages") == ["qA", "aA", "qB2"]
+        assert edited["seq"] == (await one.ask("GET", f"{CHAT}/messages/by-id/qB2"))["seq"]
+        await save(one, message("qB3"), replaces="qB2")
+        assert await texts(one) == ["qA", "aA", "qB3"]
+        await save(one, message("qB4"), replaces="qB")  # It is on a branch that was left.
+        assert await texts(one) == ["qA", "aA", "qB4"]
+        await one.ask("DELETE", f"{CHAT}/messages/3")
+        assert await texts(one) == ["qA", "qB4"]
+
+
+@pytest.mark.parametrize("id", [{}, {"id": "qB2"}])
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_h4_an_edit_that_copies_an_answer_may_be_repeated(
+    tmp_path: Path, id: dict[str, str], has_key: bool
+) -> None:
+    async with served(tmp_path) as one:
+        asked = await save(one, message("qA"))
+        await save(one, message("qB"))
+        await save(one, message("aA"), window_version=asked["version"])
+        body = {"messages": [{"role": "user", "content": "qB2", **id}], "replaces": "qB"}
+        headers = {"Idempotency-Key": "edit"} if has_key or not id else {}
+
+        for _ in range(2):
+            saved = (await one.api.call("POST", f"/v1{CHAT}/messages", body, headers)).json
+            assert (saved["first_seq"], saved["seq"]) == (5, 5)
+
+        assert await texts(one) == ["qA", "aA", "qB2"]
+
+
+@pytest.mark.parametrize(("edited", "kept"), [("qB", []), ("qC", ["qB"])])
+async def test_an_edit_keeps_the_calls_of_a_late_answer_and_no_others(
+    tmp_path: Path, edited: str, kept: list[str]
+) -> None:
+    def call_and_result(id: str) -> list[dict[str, Any]]:
+        call = {"id": id, "type": "function", "function": {"name": "find", "arguments": "{}"}}
+        result = {"role": "tool", "tool_call_id": id, "content": "Found."}
+        return [{"role": "assistant", "tool_calls": [call]}, result]
+
+    async with served(tmp_path) as one:
+        version = (await save(one, message("qA")))["version"]
+        await save(one, message("qB"))
+        await save(one, message("qC"))
+        call, result = call_and_result("early")
+        await save(one, call, window_version=version)
+        await save(one, result)
+        await save(one, message("aA"), window_version=version)
+        await one.ask("POST", f"{CHAT}/messages", {"messages": call_and_result("other")})
+
+        await save(one, message("qNew"), replaces=edited)
+
+        assert await texts(one) == ["qA", "tool_call", "tool_result", "aA", *kept, "qNew"]
+        assert "other" not in str(await one.ask("GET", f"{CHAT}/messages"))

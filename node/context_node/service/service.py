@@ -23,6 +23,7 @@ from context_node.service.answers.entries.turn_log import TurnLog
 from context_node.service.answers.live.drafts import Drafts
 from context_node.service.answers.live.live_text import LiveText
 from context_node.service.answers.refusals.refusals import Refusals
+from context_node.service.answers.shared.late_answers import copy_late_answers
 from context_node.service.answers.shared.live_answers import LiveAnswers
 from context_node.service.answers.turns import Turns
 from context_node.service.answers.withdrawals.withdrawn_answers import WithdrawnAnswers
@@ -273,6 +274,7 @@ class Service:
             settings=settings,
             defaults=defaults,
             check_derived=self.threads.check_appended,
+            copy_late_answers=partial(copy_late_answers, histories),
         )
         turn_log = TurnLog(
             self.appends, self.writes, histories, self.answers, common["write_locks"]

@@ -53,6 +53,7 @@ from context_node.state.api.errors import (
     Stale,
     TurnOutdated,
     Unavailable,
+    VersionConflict,
     VersionGone,
     accepted,
 )
@@ -137,6 +138,9 @@ class Appends(Operations):
     """A callback that erases newly appended messages that were made from an already erased message,
     as a search tool's result might be. It takes the context's id and the seq of the first new
     message."""
+    copy_late_answers: Callable[[Replica, str, int], Awaitable[list[NewMessage]]]
+    """A callback that copies the answers which an edit would leave behind, although they belong to
+    earlier questions. It takes the context's id and the seq of the edited message."""
 
     @write(On.SHARD_LEADER)
     async def append(self, context_id: str, request: Append) -> Appended:
@@ -371,8 +375,52 @@ class Appends(Operations):
         version."""
         # `request.if_version` is not used, because storing the request's settings may have advanced
         # the version.
-        attempt = partial(self._try_append, replica, context_id, request, if_version, Retry())
+        try_once = self._try_append if request.replaces is None else self._try_edit
+        attempt = partial(try_once, replica, context_id, request, if_version, Retry())
         return await self.write_locks.repeat(context_id, attempt)
+
+    async def _try_edit(
+        self,
+        replica: Replica,
+        context_id: str,
+        request: Append,
+        if_version: int | None,
+        retry: Retry,
+    ) -> Appended:
+        """Make one attempt at an append with `replaces`. Its messages follow the copies of any late
+        answers to earlier questions, in the same command."""
+        await replica.read_barrier()
+        context, copies = replica.context(context_id), list[NewMessage]()
+        expected_version = if_version
+        if context is not None and self._is_new_edit(replica, context, request):
+            assert request.replaces is not None
+            # Until the command is applied, an answer may still arrive, or be erased.
+            expected_version = context.meta.version if if_version is None else if_version
+            edited_seq = find_seq(replica, context, request.replaces)
+            copies = await self.copy_late_answers(replica, context_id, edited_seq)
+
+        try:
+            appended = await self._try_append(
+                replica, context_id, request, expected_version, retry, copies=copies
+            )
+        except VersionConflict as conflict:
+            is_own_condition = expected_version != if_version
+            if is_own_condition and conflict.details.get("version") != expected_version:
+                raise Stale("Another write came before the edit.") from conflict
+            raise
+        origins = context and context.meta.history.origins
+        if not (copies or (origins and origins.origin_of(appended.first_seq))):
+            return appended
+        # The response names only the request's own messages, also if its key has stored it.
+        return replace(appended, first_seq=appended.last_seq - len(request.messages) + 1)
+
+    def _is_new_edit(self, replica: Replica, context: Context, request: Append) -> bool:
+        """Whether an edit begins a branch that can have copies. A known id means a retry or another
+        save of a streaming message."""
+        if replica.rules_in_force(self.rules).compaction_revision < RECORDS_REVISION:
+            return False
+        first_id = request.messages[0].id
+        return not (first_id and id_rows(context, [first_id], replica.store))
 
     async def _try_append(
         self,
@@ -383,14 +431,19 @@ class Appends(Operations):
         retry: Retry,
         turn: TurnChange | None = None,
         draft: NewMessage | None = None,
+        copies: Sequence[NewMessage] = (),
     ) -> Appended:
-        """Make one attempt to append messages through Raft. Raises `Stale` if the context has
-        changed in the meantime, in which case the caller should retry."""
+        """Make one attempt to append messages through Raft, after any `copies`. Raises `Stale` if
+        the context has changed in the meantime, in which case the caller should retry."""
+        if copies:
+            request = replace(request, messages=[*copies, *request.messages])
         rules = replica.rules_in_force(self.rules)
         if rules.compaction_revision < RECORDS_REVISION:
             request = replace(request, messages=[*map(without_records, request.messages)])
             draft = draft and without_records(draft)
         command = await self._build_command(replica, context_id, request, if_version, retry, turn)
+        if copies:  # A retry would make other copies, so the idempotency key leaves them out.
+            command = replace(command, key=_key_use(request, command.messages[len(copies) :]))
         if turn is not None:
             command = await self._with_turn(replica, command, turn, draft)
         if rules is not command.rules:  # The upgrade may have been finalized meanwhile.

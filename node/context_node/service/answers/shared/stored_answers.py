@@ -213,7 +213,7 @@ class StoredAnswers:
                 if message.marks.turn in skipped or message.is_erased:
                     continue
                 follows_question = any(each.is_question for each in added)
-                is_aside = bool(await self._aside_question(message))
+                is_aside = bool(await self.aside_question(message))
                 is_said = message.role == "assistant" and not (is_aside or message.is_hidden)
                 # An answer that has gone on behind a reply of the staff is still the newest.
                 is_answer = is_said and follows_question and message.seq > answer.newest.seq
@@ -236,7 +236,7 @@ class StoredAnswers:
         """Split messages that were added after a question into those that the window shows before
         it, and the others. Both lists have the window's order."""
         # An aside has the position of the message that it precedes, and comes first.
-        positions = {each.seq: await self._aside_question(each) or each.seq for each in added}
+        positions = {each.seq: await self.aside_question(each) or each.seq for each in added}
         positions |= {each.seq: question_seq for each in added if each.is_kept}
         ordered = sorted(added, key=lambda each: (positions[each.seq], each.is_question))
         before = [each for each in ordered if positions[each.seq] <= question_seq]
@@ -391,7 +391,7 @@ class StoredAnswers:
                 is_first = not search.answer.messages
                 if is_first and skips_tombstones and older.may_be_of_any_answer(message.fields):
                     continue
-                if is_first and 0 < await self._aside_question(message) <= asked.seq:
+                if is_first and 0 < await self.aside_question(message) <= asked.seq:
                     continue
                 search.note(message)
                 if search.answer.ending:
@@ -408,7 +408,7 @@ class StoredAnswers:
             return False
         return not 0 < await self._precedes(message) <= question_seq
 
-    async def _aside_question(self, message: Stored) -> int:
+    async def aside_question(self, message: Stored) -> int:
         """Return the seq before which the window shows a message without a turn, or 0. Such a
         message, like a reminder that was appended while the question waited, is not its answer."""
         if message.role != "assistant" or message.marks.turn is not None:
