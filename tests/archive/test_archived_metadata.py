@@ -1,7 +1,12 @@
 """Patched metadata reaches the archive, also that of trimmed messages, and goes with a purge."""
 
+import json
 from pathlib import Path
 
+import pytest
+
+from context_node.service.history import HistoryReader
+from context_node.state.api.errors import ArchiveUnavailable
 from context_node.state.api.requests import Append, PatchMetadata
 from support.api.service_calls import history, message
 from support.archive.archive_rows import query
@@ -43,5 +48,38 @@ def test_sql_finds_the_answers_with_a_thumb_down(dsn: str, tmp_path: Path) -> No
             await node.service.writes.purge_context("talk")
             await node.archived()
             assert await query(dsn, ROWS) == []
+
+    run(check())
+
+
+def test_a_stream_repeats_patches_from_the_archive_and_outlives_its_outage(
+    dsn: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unreachable(*_: object, **__: object) -> None:
+        raise ArchiveUnavailable("The archive is unreachable.")
+
+    async def check() -> None:
+        async with archived_node(tmp_path, dsn, tail_keep=2) as node:
+
+            async def repeated() -> list[int]:
+                stream, seqs = await node.service.streams.subscribe("talk", 30), []
+                while (frame := await stream.next(5)) and frame.event == "metadata":
+                    seqs.append(json.loads(frame.data)["seq"])
+                stream.close()
+                assert frame and frame.event == "context"
+                return seqs
+
+            for number in range(1, 31):
+                one = message(f"Answer {number} " * 300, "assistant")
+                await node.service.appends.append("talk", Append([one], create=True))
+            await node.archived()
+            assert node.trimmed_seq("talk") > 3
+            for seq in 2, 3, 30:
+                patch = PatchMetadata({"rating": "up"})
+                await node.service.writes.patch_message_metadata("talk", seq, patch)
+
+            assert await repeated() == [2, 3, 30]
+            monkeypatch.setattr(HistoryReader, "cold_messages", unreachable)
+            assert await repeated() == [30]
 
     run(check())

@@ -158,3 +158,20 @@ async def test_an_answer_on_another_branch_has_its_rating_and_its_cost(tmp_path:
         context = (await api.call("PUT", f"{PATH}/branch", {"through": 2})).json
         assert await shown(api) == [{}, {"rating": "down"}]
         assert context["usage"]["m"]["output_tokens"] == 10
+
+
+async def test_a_stream_that_reconnects_gets_the_patches_that_it_has_missed(tmp_path: Path) -> None:
+    async with node_api(tmp_path, shards=1) as api:
+        messages = [{**QUESTION, "metadata": {"own": number}} for number in range(1, 5)]
+        await api.call("POST", f"{PATH}/messages?create=true", {"messages": messages})
+        for seq in 1, 2, 4:
+            await patch(api, seq, {"rating": "up"})
+        await api.call("DELETE", f"{PATH}/messages/2")
+
+        async with api.session.ws_connect(f"{api.server.url}{PATH}/stream?cursor=3") as socket:
+            events = [await socket.receive_json()]
+            while events[-1]["event"] != "context":
+                events.append(await socket.receive_json())
+
+        assert [each["event"] for each in events] == ["erased", "message", "metadata", "context"]
+        assert events[2]["data"] == {"seq": 1, "metadata": {"own": 1, "rating": "up"}}

@@ -34,7 +34,10 @@ export interface FollowOptions<F extends Format = "parts"> {
    * Called when the branch changes. Drop your messages after `keep_seq`; the new branch follows.
    */
   onBranch?: (event: { head_seq: number; keep_seq: number; version: number }) => void;
-  /** Gets all metadata of a message after each patch, while the stream is connected. */
+  /**
+   * Gets all metadata of a message after each patch. Each connection first repeats that of the
+   * patched messages up to its cursor.
+   */
   onMetadata?: (patched: MessageMetadataResponse) => void;
   /** Gets the seq of each erased message. After a new connection a seq may come again. */
   onErased?: (seq: number) => void;

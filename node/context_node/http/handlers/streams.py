@@ -126,7 +126,7 @@ async def stream_context(call: Call, context_id: str, query: StreamQuery) -> web
         raise InvalidRequest("A visitor's stream has the format parts.", field="format")
     with call.environment.streams.slot(call.identity, request.get(TICKET)) as slot:
         source = Source(call, call.context_key, query, slot.memory)
-        await source.open(cursor)
+        await source.open(cursor, needs_patches=True)
         try:
             if is_websocket:
                 return await _follow_by_websocket(call, slot, source)
@@ -195,14 +195,14 @@ class Source:
         """Whether `pull` may find an event at once."""
         return self._subscription is not None and self._subscription.may_have_frames
 
-    async def open(self, cursor: int) -> None:
+    async def open(self, cursor: int, *, needs_patches: bool = False) -> None:
         """Subscribe to the context's events after the seq `cursor`. Does nothing if the context
         does not exist yet, and raises `ContextNotFound` if it existed but was permanently
-        deleted."""
+        deleted. With `needs_patches`, it repeats the `metadata` events up to `cursor`."""
         try:
             await self._check_incarnation()
             subscription = await self._service.streams.subscribe(
-                self._context_id, cursor, self._format
+                self._context_id, cursor, self._format, needs_patches=needs_patches
             )
         except ContextNotFound:
             if cursor > 0 or self._key.is_bound:

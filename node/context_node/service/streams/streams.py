@@ -146,7 +146,9 @@ class StreamReads(Operations):
     """How many subscriptions this node has on each other node."""
     _last_handle: int = 0
 
-    async def subscribe(self, context_id: str, cursor: int, format: str = "parts") -> FrameSource:
+    async def subscribe(
+        self, context_id: str, cursor: int, format: str = "parts", *, needs_patches: bool = True
+    ) -> FrameSource:
         """Subscribe to a chat's live events.
 
         Args:
@@ -154,12 +156,14 @@ class StreamReads(Operations):
                 for new messages only. If this seq is a streamed answer, it may be resent.
             format: The format of incremental updates to a streaming answer. Whole messages
                 always come in the store's native format, `parts`.
+            needs_patches: Whether the client may have missed patches of the metadata of
+                its messages. Another node repeats them in any case.
 
         Raises:
             CursorAhead: The chat has not reached `cursor` yet.
         """
         if self.router is None or self.router.can_read(context_id):
-            return await self._subscribe_here(context_id, cursor, format)
+            return await self._subscribe_here(context_id, cursor, format, needs_patches)
         node, handle = await self.open_stream(context_id, cursor, format)
         self._relayed[node] += 1
         wait_s_max = self.router.wait_s_max
@@ -269,7 +273,9 @@ class StreamReads(Operations):
         for handle, _ in list(abandoned):
             self._close(handle)
 
-    async def _subscribe_here(self, context_id: str, cursor: int, format: str) -> Subscription:
+    async def _subscribe_here(
+        self, context_id: str, cursor: int, format: str, repeats_patches: bool = True
+    ) -> Subscription:
         replica, context = await find_context(self.shards, context_id)
         subscription = Subscription(
             replica,
@@ -280,6 +286,7 @@ class StreamReads(Operations):
             window_state=self.windows.window_state,
             format=format,
             piece_of=partial(self.answers.piece, context_id),
+            repeats_patches=repeats_patches,
         )
         self.answers.note_follower(replica, context)
         return subscription

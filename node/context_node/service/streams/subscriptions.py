@@ -24,11 +24,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from context_node.admission.streams import StreamMemory
-from context_node.cluster.replication.local_history import hot_history, hot_rows
+from context_node.cluster.replication.local_history import hot_history, hot_rows, patched_rows
 from context_node.cluster.replication.replica import Replica
 from context_node.service.history import HistoryReader, with_patches
 from context_node.state.api.answers import Piece, with_piece
-from context_node.state.api.errors import CursorAhead, Unavailable
+from context_node.state.api.errors import ArchiveUnavailable, CursorAhead, Unavailable
 from context_node.state.api.views import Frame, TextDelta, TurnView
 from context_node.state.messages.histories import write_history
 from context_node.state.shard.branches import count_in
@@ -77,6 +77,7 @@ class Subscription:
         window_state: Callable[[Replica, Context], bytes],
         format: str,
         piece_of: Callable[[int], Piece | None],
+        repeats_patches: bool,
     ) -> None:
         """Subscribe to the messages after the seq `cursor`, or only to new messages if it is -1.
         Raises `CursorAhead` if the cursor is beyond the newest message.
@@ -87,6 +88,8 @@ class Subscription:
             format: The format of a streaming answer's `delta` events, such as `openai`.
             piece_of: Returns the text that a streaming message has gained since its last
                 save.
+            repeats_patches: Whether to send the metadata of the patched messages up to
+                `cursor`.
         """
         meta, erased = context.meta, erased_seqs(context.meta.history.erasures)
         self._replica = replica
@@ -116,6 +119,10 @@ class Subscription:
         self._patched: dict[int, bytes] = {}
         """The edits to messages' metadata that the subscriber has not been told about yet. Maps a
         message's seq to its new metadata, as JSON."""
+        known_seq = min(cursor, self._position) if repeats_patches else 0
+        self._repeated = deque(_patched_seqs(replica, context, known_seq))
+        """The seqs of the messages whose metadata the client may have missed while disconnected. A
+        cursor does not tell which patches came after it, so these are all that have any."""
         self._erased = deque(sorted(seq for seq in erased if seq <= cursor))
         """The seqs of erased messages that the subscriber has yet to be told about. A new
         subscription repeats past erasures, in case the client missed them while disconnected."""
@@ -316,6 +323,9 @@ class Subscription:
                 self._take(rows, rows[-1][0] if rows else upto)
                 self._reading_upto = 0
                 continue
+            if self._repeated:
+                await self._repeat_patch()
+                continue
             if self._is_over:
                 await asyncio.sleep(0)
                 return None
@@ -327,7 +337,8 @@ class Subscription:
         """Return the next event for the subscriber if it is available without waiting, and
         otherwise None."""
         is_sound = self._error is None and self._replica.failure is None
-        if not self._ready and is_sound and not self._fill() and self._cold is None:
+        is_idle = not self._ready and is_sound and not self._fill()
+        if is_idle and self._cold is None and not self._repeated:
             self._wake.clear()
         return self._ready.popleft() if self._ready else None
 
@@ -367,7 +378,7 @@ class Subscription:
             self._ready.append(Frame("metadata", None, data))
             self._frames.forget()  # The next delta would change the metadata a second time.
             return True
-        if not self._is_live:
+        if not self._is_live and not self._repeated:
             self._is_live = True
             self._ready.append(Frame("context", None, self._state()))
             return True
@@ -417,13 +428,30 @@ class Subscription:
         return True
 
     async def _read_cold(self, first: int, last: int) -> list[BodyRow]:
-        """Read old messages for the subscriber from the archive, from seq `first` up to at most
-        `last`. Stops after about `BYTES_PER_PULL` bytes."""
+        """Read messages for the subscriber that may be in the archive, from seq `first` up to at
+        most `last`. Stops after about `BYTES_PER_PULL` bytes."""
         if (context := self._context()) is None:
             return []
         replica, ranges = self._replica, [(first, last)]
         rows = await self._histories.read(replica, context, ranges, bytes_max=BYTES_PER_PULL)
         return list(with_patches(replica, context, rows))
+
+    async def _repeat_patch(self) -> None:
+        """Queue the present metadata of the next message in `_repeated`."""
+        seq = self._repeated[0]
+        try:
+            rows = await self._read_cold(seq, seq)
+        except ArchiveUnavailable:
+            # New messages must still arrive while the archive is unreachable.
+            context = self._context()
+            cold_seq = max(seq, context.cold_seq if context else 0)
+            self._repeated = deque(each for each in self._repeated if each > cold_seq)
+            return
+        self._repeated.popleft()
+        for _, body in rows:
+            message = msgspec.json.decode(body)
+            if not message.get("erased"):
+                self._patched[seq] = encode_json(message["metadata"])
 
     def _context(self) -> Context | None:
         """Return the subscribed context, or None if it has been permanently erased. It is looked up
@@ -699,6 +727,14 @@ def _first_position(replica: Replica, context: Context, cursor: int) -> int:
         if info.opened_version and info.version > since:
             position = seq
     return position
+
+
+def _patched_seqs(replica: Replica, context: Context, last_seq: int) -> list[int]:
+    """Return the messages up to `last_seq`, on its branch, whose metadata has been patched."""
+    if last_seq <= 0 or not context.meta.rows.patched_revision:
+        return []
+    branch = context.meta.tree.branch(last_seq)
+    return sorted(seq for seq in patched_rows(replica, context, 1, last_seq) if seq in branch)
 
 
 def _changes(old: Any, new: Any, path: tuple[str | int, ...]) -> list[dict[str, Any]]:
