@@ -37,7 +37,7 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
     "context_windows.api.text_search.best_snippets": [
         {"query": "aab aabaab", "texts": ["a"], "each": "(?<![a-z0-9])aab(?![a-z0-9])"}
     ],
-    "context_windows.formats.writing.labels._lookalike": [
+    "context_windows.formats.writing.labels.lookalike": [
         {"bracket": "[<{]", "letters": [f"[{each}{each.upper()}]" for each in "saidby"]}
     ],
     "context_windows.refusals.names": [{"link": "a.a.b"}],

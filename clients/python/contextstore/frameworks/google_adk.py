@@ -41,6 +41,8 @@ from contextstore.core.messages import (
 )
 from contextstore.core.responses import ContextInfo, Window
 from contextstore.frameworks.blanks import ERASED_TEXT, blank_seqs
+from contextstore.frameworks.foreign import has_label
+from contextstore.frameworks.google_adk_labels import Labels
 from contextstore.frameworks.metadata import Metadata, metadata_for
 from contextstore.frameworks.model_calls import (
     AsyncCalledContext,
@@ -177,9 +179,9 @@ class ContextStoreSessionService(BaseSessionService):
             shown = [event for event in shown if event.timestamp >= config.after_timestamp]
         if config is not None and config.num_recent_events is not None:
             shown = shown[max(0, len(shown) - config.num_recent_events) :]
-        session.events = (
-            shown if window is None else _with_blocks(_shortened(shown, window), window)
-        )
+        if window is not None:
+            shown = await _as_sent(_shortened(shown, window), chat, window)
+        session.events = shown
         return session
 
     async def list_sessions(
@@ -249,7 +251,7 @@ class ContextStoreSessionService(BaseSessionService):
         stored = [each for each in session.events if each.invocation_id != RECALLED]
         session.events[:] = _shortened(stored, window)
         if not _left_in(window):
-            session.events[:] = _with_blocks(session.events, window)
+            session.events[:] = await _as_sent(session.events, chat, window)
             return
         shown = {id for message in window.messages for id in _event_ids(message)}
         shown |= {each.id for each in session.events if each.invocation_id in shown}  # foreign ones
@@ -260,7 +262,7 @@ class ContextStoreSessionService(BaseSessionService):
             (at for at, each in events if _is_said(each) and each.id not in shown), default=-1
         )
         kept = [event for at, event in enumerate(session.events) if at > cut or event.id in shown]
-        session.events[:] = _with_blocks(kept, window)
+        session.events[:] = await _as_sent(kept, chat, window)
 
     def _context(self, session: Session) -> AsyncCalledContext:
         # A session has a context of its own, which would be a second copy of the chat with its id.
@@ -498,6 +500,19 @@ def _event_ids(message: dict[str, Any]) -> list[str]:
 def _has_plain_results(message: dict[str, Any]) -> bool:
     """Whether a message consists only of tool results that contain no files."""
     return all(isinstance(part.get("output"), str | dict) for part in message["parts"])
+
+
+async def _as_sent(events: list[Event], chat: AsyncContext, window: Window) -> list[Event]:
+    """Return the events with the store's own texts, and with any labels of speakers."""
+    events = _with_blocks(events, window)
+    if not any(map(has_label, window.messages)):
+        return events
+    converted = await chat.window(FORMAT)  # A read at a version lacks the quotes of other chats.
+    if converted.version != window.version:
+        converted = await chat.window(FORMAT, at_version=window.version)
+    labels = Labels(window, converted)
+    seqs = {id: each["seq"] for each in window.messages for id in _event_ids(each)}
+    return [labels.applied(event, seqs.get(event.id)) for event in events]
 
 
 def _with_blocks(events: list[Event], window: Window) -> list[Event]:

@@ -36,10 +36,12 @@ from contextstore.async_store import AsyncContext, AsyncStore
 from contextstore.core.contexts import new_key
 from contextstore.core.errors import Conflict, Deleted, NotFound
 from contextstore.core.keywords import checked_keywords
+from contextstore.core.label_syntax import CLOSING, OPENING
 from contextstore.core.messages import is_compressed, is_list, is_recalled, with_usage
 from contextstore.core.responses import Window
 from contextstore.frameworks.blanks import blank_seqs, with_notes
 from contextstore.frameworks.foreign import has_label
+from contextstore.frameworks.labels import escaped_text, labelled_by_seq
 from contextstore.frameworks.model_calls import (
     AsyncCalledContext,
     function_definition,
@@ -294,9 +296,12 @@ class ContextStoreSession:
         Returns those messages, dropped, shortened or summarized to match `window`.
         """
         is_changed = any(_is_rewritten(each) or is_compressed(each) for each in window.explanation)
-        if not (is_changed or any(map(has_file_in_text, window.messages))):
+        has_labels = any(map(has_label, window.messages))
+        if not (is_changed or has_labels or any(map(has_file_in_text, window.messages))):
             return given
         items = await self._shown(chat, window)
+        if has_labels:
+            given = await self._with_labels(given, window, items)
         known = {_key(item): item for item in given}
         summaries = {_key(each) for _, each in _summaries(window)}
         keys = [_key(item) for item in items]
@@ -308,6 +313,25 @@ class ContextStoreSession:
                 for key, item in zip(keys, items, strict=True)
             ] + unsaved
         return list(_kept(given, items))
+
+    async def _with_labels(self, given: list[Any], window: Window, items: list[Any]) -> list[Any]:
+        """Replace each user message in `given` by its labelled form among the window's `items`. The
+        SDK adds a run's input after it has read the session, so that has no label yet."""
+        said = ((_key(item)[1], item) for item in items if item.get("role") == "user")
+        labelled = labelled_by_seq(window, said)
+        originals = await self._by_seq(labelled)
+        seqs: defaultdict[Any, list[int]] = defaultdict(list)
+        for seq, item in labelled.items():
+            for form in item, *originals[seq]:
+                seqs[_key(form)].append(seq)
+
+        # Each stored message counts once, because an input may repeat or imitate it.
+        found, unsaved_start = list(given), 0
+        for position, item in enumerate(given):
+            if stored_seq := next((seq for seq in seqs[_key(item)] if seq in labelled), 0):
+                found[position], unsaved_start = labelled.pop(stored_seq), position + 1
+        # A streamed run stores its input and its newest results only after this filter.
+        return [*found[:unsaved_start], *map(_labelled_unsaved, found[unsaved_start:])]
 
     async def _shown(self, chat: AsyncContext, window: Window) -> list[Any]:
         """Convert a window to a list of messages in the Agents SDK's format. The window must be
@@ -608,6 +632,32 @@ def _key(item: Mapping[str, Any]) -> tuple[Any, ...]:
     if not isinstance(content, str):
         content = "\n\n".join(block["text"] for block in content if block.get("text"))
     return item["role"], content
+
+
+def _labelled_unsaved(item: dict[str, Any]) -> dict[str, Any]:
+    """Return an item that is not stored yet as a window with labels would have it. The SDK's input
+    names no sender, so it is the owner's."""
+    if item.get("type") in ("function_call_output", "custom_tool_call_output"):
+        return {**item, "output": _escaped(item["output"])}
+    if item.get("role") != "user":
+        return item
+    opening, content = OPENING.format("user"), _escaped(item["content"])
+    if isinstance(content, str):
+        return {**item, "content": opening + content + CLOSING}
+    first, last = ({"type": "input_text", "text": each.strip()} for each in (opening, CLOSING))
+    return {**item, "content": [first, *content, last]}
+
+
+def _escaped(content: str | list[Any]) -> str | list[Any]:
+    """Escape the texts of a message or a result as one, because a model sees no border between
+    them."""
+    if isinstance(content, str):
+        return escaped_text(content)
+    text = "".join(block.get("text", "") for block in content)
+    if (escaped := escaped_text(text)) == text:
+        return content
+    files = [block for block in content if "text" not in block]
+    return [{"type": "input_text", "text": escaped}, *files]
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:

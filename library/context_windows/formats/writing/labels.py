@@ -73,7 +73,7 @@ def labelled(message: Message, omitted: Omissions) -> Message:
 
 def escaped_text(text: str) -> str:
     """Return the text without anything that looks like a label or its end."""
-    return _lookalike().sub(ESCAPED, text)
+    return lookalike().sub(ESCAPED, text)
 
 
 def _without_label(parts: list[Part], speaker: str) -> list[Part]:
@@ -90,7 +90,7 @@ def _with_escaped_texts(parts: list[Part]) -> list[Part]:
     """Escape the text parts as one text, because a model sees no border between them."""
     texts = [part["text"] if _is_text(part) else "" for part in parts]
     whole = "".join(texts)
-    spans = [match.span() for match in _lookalike().finditer(whole)]
+    spans = [match.span() for match in lookalike().finditer(whole)]
     if not spans:
         return parts
     characters = list(whole)
@@ -148,7 +148,7 @@ def _escaped_file(part: Part) -> Part:
     if stub := parse_stub(media.data):  # The node escapes a stored file while it sends it.
         plain, escaping = Spelling(is_text=True), Spelling(is_text=True, escapes_labels=True)
         return _text(text.replace(stub.spelled(plain), stub.spelled(escaping)))
-    return _text(text) if _lookalike().search(text) else part
+    return _text(text) if lookalike().search(text) else part
 
 
 def _escaped_value(value: Any) -> Any:
@@ -229,7 +229,7 @@ _TAG_CHARACTERS: Final = 0xE0000
 
 
 @cache
-def _lookalike() -> re.Pattern[str]:
+def lookalike() -> re.Pattern[str]:
     """Match an opening bracket and the label's name, in any case, script or styled alphabet."""
     similar = {plain: [plain, *others] for plain, others in _SIMILAR.items()}
     # These tables are frozen, so all versions of Python write the same request (W5).
