@@ -12,6 +12,7 @@ from context_node.service.privacy.selections import FIRST_PAGE, Selector
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Fork, PutContext
 from context_node.state.shard.audit import NO_ACTOR, AuditEvent, AuditFilter
+from context_node.state.shard.cluster_state import BackupRecord
 from support.api.service_calls import append, list_ids
 from support.nodes.clusters import TestCluster, cluster_admin, until
 from support.nodes.in_process import Clock, run
@@ -73,6 +74,39 @@ def test_w5_quiesced_shards_expire_alike_and_no_erasure_ends_without_quorum(
         await asyncio.gather(cluster.nodes[0].kill(), cluster.nodes[2].kill())
         with pytest.raises(ApiError):
             await service.selections.erase(Selector("bob", {}), FIRST_PAGE, NO_ACTOR)
+        await cluster.stop()
+
+    run(check())
+
+
+def test_the_records_for_forks_and_backups_reach_all_replicas(tmp_path: Path) -> None:
+    async def check() -> None:
+        cluster = TestCluster(tmp_path, clock=Clock(), shards=3)
+        await cluster.start(3)
+        service = cluster.nodes[1].service
+        replicas = [replica for node in cluster.nodes for replica in node.replicas]
+        # Like a fork of release 0.6, it names its source only in its metadata.
+        older = {"user": "ana", "forked_from": "chat", "forked_at_seq": 1}
+        for name, metadata in ("chat", {"user": "ana"}), ("older", older):
+            await service.writes.put_context(name, PutContext(metadata=metadata))
+            await append(service, name, "Hello")
+        forks = [f"fork-{number}" for number in range(4)]
+        for name in forks:
+            await service.forks.fork_context("older", Fork(), name)
+
+        async def are_found() -> bool:
+            found = [await node.service.descendants.own_forks("chat", "") for node in cluster.nodes]
+            return all(sorted(fork.id for fork in some) == forks for some in found)
+
+        async def have_recorded() -> bool:
+            machines = [one.machine for one in replicas if one.shard != SYSTEM_SHARD]
+            return all(not at.fork_tasks and at.saved_erasures == 0 for at in machines)
+
+        await service.writes.purge_context("older")
+        assert await are_found()
+        await service.backups.note_backup(BackupRecord("backup", 1, 2, 0, 0, 0))
+        await until(have_recorded)
+        assert await are_found()
         await cluster.stop()
 
     run(check())
