@@ -66,6 +66,7 @@ async def restored(
 
         await write(backed_up, "before")
         backup = await back_up(old.service, folder(tmp_path / "backups"))
+        await ask(api, "PUT", "/policies/left-out", {"strategy": "auto", "retention": "forever"})
         await write(later, "after")
         await all_archived(old, dsn)
     async with archived(tmp_path / "new", dsn, shards=2, **options) as new:
@@ -146,12 +147,19 @@ async def test_a_left_out_chat_expires_as_the_cluster_would_have_it(
     tmp_path: Path, dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(old_row_expiry, "PAUSE_MS", 0)
-    ahead_ms, purged = 0, list[str]()
+    ahead_ms, purged = 2 * 86_400_000, list[str]()
     monkeypatch.setattr(old_row_expiry, "log_erasure", lambda _, name: purged.append(name))
-    later = {"a": {"retention": "9d"}, "b": {}, "x": {"retention": "1h"}, "y": {"retention": "1h"}}
-    backed_up: Chats = {"restored": {}}
-    async with restored(tmp_path, dsn, backed_up, later, clock=lambda: now_ms() + ahead_ms):
-        ahead_ms = 2 * 86_400_000
+    backed_up = {"restored": {"retention": "forever"}}
+    later: Chats = {
+        "a": {"retention": "9d"},
+        "b": {"policy": {"ref": "left-out"}},
+        "x": {"retention": "1h"},
+        "y": {},
+    }
+    async with restored(tmp_path, dsn, backed_up, later, retention="1d") as (new, _):
+        await new.life.node.expiry.round()  # It tells the shards the cluster's retention.
+        # Only the archiver's clock, because a jump of the shards' would postpone each expiry.
+        monkeypatch.setattr(new.archiver, "_now_ms", lambda: now_ms() + ahead_ms)
         looked_at = list[None]()
         has_expired = old_row_expiry._has_expired
 
