@@ -1,5 +1,6 @@
 """`Withdrawn` counts inside real frameworks, behind their wrappers, and while the store is away."""
 
+import asyncio
 import json
 import threading
 from contextlib import suppress
@@ -8,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from clients.test_agent_recipes import DONE, App, app, asking, calling, started
-from contextstore import Context, Rejected, Store, Withdrawn
+from contextstore import AsyncStore, Context, Rejected, Store, Withdrawn
 from formats.provider import Answer
 from support.machine.ports import free_port
 from support.machine.waiting import wait_until
-from support.nodes.processes import running_node
+from support.nodes.processes import RunningNode, running_node
 from support.pages.tabs import read_page
 from support.requests.scripts import Model, call, question, seen_in
 
@@ -119,6 +120,37 @@ def test_a_verdict_that_ask_has_swallowed_withdraws_its_last_words(chat: Context
     answer = chat.respond(asking("Well?"), ask).result()
 
     assert isinstance(answer.error, Withdrawn) and "Rude" not in str(chat.window("openai").messages)
+
+
+def test_a_shared_batch_of_checks_withdraws_only_the_answer_that_it_objects_to(
+    node: RunningNode, chat: Context
+) -> None:
+    async def answer_both() -> list[str]:
+        batch, has_begun = asyncio.Queue[tuple[str, asyncio.Future[None]]](), asyncio.Event()
+
+        async def judge() -> None:
+            for text, result in reversed([await batch.get(), await batch.get()]):
+                result.set_exception(Withdrawn(text)) if "Rude" in text else result.set_result(None)
+
+        async def answer(client: AsyncStore, text: str) -> str:
+            async def ask(window: object) -> str:
+                if not has_begun.is_set():  # The task inherits the first answer's context.
+                    tasks.create_task(judge())
+                    has_begun.set()
+                batch.put_nowait((text, result := asyncio.get_running_loop().create_future()))
+                await result
+                return text
+
+            reply = await client.context(f"{chat.id}-{text}").respond(asking("Well?"), ask)
+            return (await reply.result()).text
+
+        async with AsyncStore(node.url) as client, asyncio.TaskGroup() as tasks:
+            first = tasks.create_task(answer(client, "Fine"))
+            await has_begun.wait()
+            second = tasks.create_task(answer(client, "Rude"))
+        return [first.result(), second.result()]
+
+    assert asyncio.run(answer_both()) == ["Fine", ""]
 
 
 def test_a_verdict_in_another_chat_stays_there(store: Store, chat: Context) -> None:

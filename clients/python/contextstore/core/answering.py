@@ -323,8 +323,9 @@ def _ask_model(job: Job) -> Generator[Work, Any, bool]:
     except AskAgain:
         return False
     except Exception as error:
+        verdict = verdict_in(error)  # At once, before another answer can take it for its own.
         yield output.hand_in_results()
-        if (verdict := verdict_in(error) or caught_verdict()) is not None:
+        if (verdict := verdict or caught_verdict()) is not None:
             raise verdict from None
         if (yield output.may_ask_again(refusal_in(error), error)):
             return False

@@ -132,6 +132,8 @@ class Withdrawn(AnswerError):
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)
+        self._has_arrived = False
+        """Whether it has reached some answer as an exception, which tells whose it is."""
         if (made := made_verdicts.get()) is not None:
             made.append(self)
 

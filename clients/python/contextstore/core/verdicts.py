@@ -14,6 +14,7 @@ def verdict_in(error: BaseException | None) -> Withdrawn | None:
         if (found := unread.pop(0)) is None or id(found) in seen:
             continue
         if isinstance(found, Withdrawn):
+            found._has_arrived = True
             return found
         seen.add(id(found))
         unread += [found.__cause__, None if found.__suppress_context__ else found.__context__]
@@ -37,5 +38,6 @@ def verdict_in_chunk(chunk: dict[str, Any]) -> Withdrawn | None:
 def caught_verdict() -> Withdrawn | None:
     """Return a verdict that was raised during the present call of `ask`. A framework may report it
     as an error or a tool's result that has nothing left of the exception."""
-    made = made_verdicts.get() or ()
-    return next((verdict for verdict in made if verdict.__traceback__ is not None), None)
+    raised = (each for each in made_verdicts.get() or () if each.__traceback__ is not None)
+    # A task that this answer has started, such as a batch of checks, may judge other answers too.
+    return next((verdict for verdict in raised if not verdict._has_arrived), None)
