@@ -343,6 +343,7 @@ test("a question whose check is late is unsent, and does not leave later", async
   await sent;
   await until(() => tab.current.unsent.length);
   await tab.shows(["Discarded"]);
+  assert.equal(tab.current.unsentReason, "There is no connection.");
   tab.current.discard(tab.current.unsent[0].id);
   respond();
 

@@ -209,6 +209,20 @@ for (const held of ["", "GET"]) {
   });
 }
 
+test("the reason of a refusal outlasts a reload", async (context) => {
+  const app = Object.assign(newApp(), { limits: [{ answers: 0, per: "day" }] });
+  const { id } = await app.chatWith("A?", "A.");
+  const tab = await openTab(context, app, id);
+  await tab.current.sendMessage({ text: "B?" });
+  await until(() => tab.current.unsent.length);
+  tab.close();
+
+  const reloaded = await openTab(context, app, id);
+
+  await until(() => reloaded.current.unsent.length);
+  assert.equal(reloaded.current.unsentReason, "You have reached your limit of 0 answers.");
+});
+
 test("the messages from the server are not drawn again after Back", async (context) => {
   const app = newApp();
   const chat = await app.chatWith("Secret", "A.");

@@ -16,7 +16,7 @@ import type { ChatPage } from "./history.js";
 import { hasUnsentDecisions, merged } from "./own-messages.js";
 import { useOutdated } from "./outdated.js";
 import type { LivePage, LiveState } from "./live-page.js";
-import { NO_CONNECTION } from "./route.js";
+import { NO_CONNECTION, Refused, RouteError } from "./route.js";
 import { CheckedSends } from "./checked-sends.js";
 import { useBrowserCalls } from "./browser-calls.js";
 import { type MessagesOptions, useMessages } from "./use-messages.js";
@@ -54,7 +54,8 @@ export interface LiveChatOptions extends Pick<MessagesOptions, "user" | "fetch">
  *   its `stop` ends the answer for all tabs. `hasOlder`, `loadOlder`, `isLoading`, `isOffline`,
  *   `access`, `draft`, `setDraft`, `draftFiles` and `setDraftFiles` are new. So is `unsent`, the
  *   questions that have not reached the store. They stay until `regenerate({ messageId })` sends
- *   them, or `discard(id)` or `takeBack(id)` removes them.
+ *   them, or `discard(id)` or `takeBack(id)` removes them. `unsentReason` says why the newest
+ *   of them was not sent, also if `error` is empty, as after a slow check or a reload.
  *   `canGoOn` says that the limit on steps has cut the newest answer, which `regenerate()`
  *   then goes on with. `window` has `used_tokens` and `token_budget`, or is null for a new chat.
  */
@@ -112,7 +113,7 @@ export function useLiveChat<Chat extends ChatHelpers>(
     if (!hasFailed) return;
     const sending = page.state.pending.filter(({ status }) => status === "sending");
     const posted = sending.filter(({ message }) => known.has(message));
-    for (const { message } of posted) page.typed.markUnsent(message.id, NO_CONNECTION);
+    for (const { message } of posted) page.typed.markFailed(message.id, failureOf(chat.error));
   }, [chat.error]);
   useEffect(() => {
     // An app may have cut the messages off for the question that is held, as for an edit.
@@ -215,6 +216,7 @@ export function useLiveChat<Chat extends ChatHelpers>(
   const canGoOn = status === "ready" && Boolean(answer) && markOf(answer, ENDING) === "step_limit";
   const typed = {
     unsent,
+    unsentReason: pending.findLast(({ status }) => status === "unsent")?.error,
     discard: page.discard,
     takeBack: page.takeBack,
     draft: live.drafts[""] ?? "",
@@ -231,6 +233,14 @@ export function useLiveChat<Chat extends ChatHelpers>(
 }
 
 const NO_FILES: DraftFile[] = [];
+
+/** The statuses with which `respond` refuses a question, in words for its user. */
+const REFUSING: unknown[] = [400, 409, 429];
+
+function failureOf(error: (Error & { statusCode?: number }) | undefined): RouteError {
+  const isRefused = error && REFUSING.includes(error.statusCode);
+  return isRefused ? new Refused(error.message) : new RouteError(NO_CONNECTION);
+}
 
 /** The newest render of one chat, and what its actions have left. */
 interface Latest<Chat> {
