@@ -2,7 +2,7 @@
 # Secrets that you keep outside the namespace too, for example in a secret manager:
 #
 #   s3        AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
-#   app-key   api-key, a key as `contextstore keys create` prints it;
+#   app-key   api-key, a random key of the form cs_ID_SECRET;
 #             with the label contextstore.dev/for-keys: "true"
 apiVersion: contextstore.dev/v1alpha1
 kind: ContextCluster
@@ -10,7 +10,7 @@ metadata:
   name: production
 spec:
   replicas: 3
-  shards: {count: 32}  # only a restore changes it
+  shards: {count: 32}  # choose now: another count needs a backup and a restore
   storage: {size: 50Gi}
   resources:
     requests: {cpu: "1", memory: 1Gi}

@@ -12,7 +12,14 @@ from support.nodes.processes import clean_environment
 ROOT = Path(__file__).resolve().parents[2]
 BUILT = {"build", "dist", "site", "data", "node_modules", "target", ".venv", ".git"}
 SOURCE_FILE = r"\.(py|rs|tsx?|mjs|go|sh|md|mk|lock|toml|ya?ml|html)$"
-NOT_OURS = {"install.yaml", "demo.yaml", "prometheus.yml", "start-node.ts", "chat.test.ts"}
+NOT_OURS = {
+    "install.yaml",
+    "demo.yaml",
+    "prometheus.yml",
+    "start-node.ts",
+    "chat.test.ts",
+    "lib/chat.ts",
+}
 """Files of a release, and of the reader."""
 
 
