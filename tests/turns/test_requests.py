@@ -84,8 +84,9 @@ async def test_h10_a_question_that_waits_on_one_branch_keeps_its_ending_on_anoth
     for text in "ABC":
         await chat.ask(text)
     await chat.call("POST", "/stop", turn="C")
-    await chat.ask("D", replaces="C")
+    await chat.call("PUT", "/branch", before="C")
     assert (await chat.ask("B"))["state"] == "waiting"
+    await chat.ask("D")
     await chat.write("A", MODEL.answer("One."))
     await chat.call("PUT", "/branch", through="C")
 
