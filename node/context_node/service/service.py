@@ -410,7 +410,12 @@ class Service:
             withholdings=self.withholdings,
             tenants=self.tenants,
         )
-        self.old_rows = OldRows(**common, lineages=self.lineages)
+        self.old_rows = OldRows(
+            **common,
+            feature_level=feature_level,
+            has_archive=has_archive,
+            stored_lineage=self.lineages.stored_lineage,
+        )
         self.forks = Forks(
             **common,
             loads=self.loads,

@@ -1,15 +1,15 @@
 """Lets erasures reach the chats that a restore has left out, which only the archive has."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from context_node.control.placement.shard_ids import shard_for
+from context_node.service.feature_level import FeatureLevel
 from context_node.service.privacy.selectors import Selector
 from context_node.service.routing import On, Operations, write
-from context_node.service.transfer.lineages import Lineages
 from context_node.state.api.errors import accepted
 from context_node.state.shard.audit import Actor, AuditEvent, NoteCall
-from context_node.state.shard.lineage import LINEAGE_LEVEL
+from context_node.state.shard.lineage import LINEAGE_LEVEL, Lineage
 from context_node.state.shard.old_rows import erasure_by_id, erasure_by_selector
 
 
@@ -18,7 +18,9 @@ class OldRows(Operations):
     """Records erasures in a shard's audit trail. The archiver carries them out when it copies the
     trail, so they wait while Postgres is down. Each is safe to repeat."""
 
-    lineages: Lineages
+    feature_level: FeatureLevel
+    has_archive: bool
+    stored_lineage: Callable[[], Awaitable[Lineage]]
 
     async def erase_selected(self, selectors: Sequence[Selector], actor: Actor) -> None:
         """Erase the old rows of the chats that match a selector, or that its user has joined."""
@@ -36,15 +38,15 @@ class OldRows(Operations):
                 await self.note_erasure(shard_for(event.subject, self.shards.count), event)
 
     async def _may_have_old_rows(self) -> bool:
-        if not await self.lineages.feature_level.has(LINEAGE_LEVEL):
+        if not await self.feature_level.has(LINEAGE_LEVEL):
             return False
         # A restored cluster may be given its original's archive at any later time.
         if any(replica.machine.restore.incarnation_base for replica in self.shards.all()):
             return True
-        if not self.lineages.has_archive:
+        if not self.has_archive:
             return False
         # It may have reclaimed its archive, or this node may have no replica of a shard.
-        lineage = await self.lineages.stored_lineage()
+        lineage = await self.stored_lineage()
         return bool(lineage.replaces or lineage.restored)
 
     @write(On.SHARD_LEADER)
