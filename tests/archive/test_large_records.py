@@ -7,6 +7,8 @@ import pytest
 
 from context_node.base.config.settings import HttpLimits
 from context_node.cli.archive import uploader
+from context_node.service.contexts import compactions
+from context_node.state.api.errors import TooLarge
 from context_node.state.api.requests import Compact
 from support.api.service_calls import append, history, message, message_texts
 from support.archive import recoveries
@@ -20,6 +22,23 @@ from support.archive.recoveries import (
 from support.nodes.in_process import http_api, running
 
 LIMIT = 100_000
+
+
+async def test_a_windows_summaries_cannot_outgrow_a_restore(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert HttpLimits().restore_bytes_max >= 2 * compactions.SUMMARIES_BYTES_MAX
+    monkeypatch.setattr(compactions, "SUMMARIES_BYTES_MAX", 3_000)
+    summary = message("summary", "assistant", metadata={"notes": "a" * 2_000})
+    async with running(tmp_path, now_ms) as node:
+        compact = partial(node.service.compactions.compact, "chat")
+        await append(node.service, "chat", "one", "two", "three")
+        await compact(Compact([summary], covers=(1, 1)))
+
+        with pytest.raises(TooLarge, match="Replace earlier summaries too"):
+            await compact(Compact([summary], covers=(2, 2)))
+
+        await compact(Compact([summary], covers=(1, 2)))
 
 
 @pytest.mark.slow

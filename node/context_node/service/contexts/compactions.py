@@ -18,7 +18,7 @@ from context_node.service.preparation import MessagePreparer, tools_in_force
 from context_node.service.routing import On, Operations, write
 from context_node.service.windows.loader import WindowLoader
 from context_node.state.api.context_keys import ContextKey
-from context_node.state.api.errors import Unprocessable, accepted
+from context_node.state.api.errors import TooLarge, Unprocessable, accepted
 from context_node.state.api.requests import Compact
 from context_node.state.api.results import Rewritten
 from context_node.state.apply.checks import conflict, model_basis, window_basis
@@ -38,6 +38,11 @@ from context_windows.preparation.prepared_messages import PreparedMessage
 from context_windows.window.extents import held_ranges
 from context_windows.window.items import SYSTEM_ROLES
 from context_windows.window.ranges import without
+from context_windows.window.synthetic_items import SummaryItem
+
+SUMMARIES_BYTES_MAX = 16 << 20
+"""The size of all summaries in a window. They are part of the context's record, which a restore
+sends in one request of at most `restore_bytes_max`."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -90,6 +95,7 @@ class Compactions(Operations):
             messages, config.tokenizer, model=config.model, tools=tools
         )
         _check_replaced_files(context, request, prepared_messages)
+        _check_summaries_size(context, request, prepared_messages)
         digests = b"".join(prepared.digest for prepared in prepared_messages)
         key = key_use(
             request.key,
@@ -162,6 +168,23 @@ def _may_repeat_withdrawn(replica: Replica, context: Context, request: Compact) 
         seq in meta.branch and seq not in settled and WITHDRAWN in msgspec.json.decode(row.members)
         for seq, row in patched_rows(replica, context, first, seen_seq or meta.head_seq).items()
     )
+
+
+def _check_summaries_size(
+    context: Context, request: Compact, replacement: Sequence[PreparedMessage]
+) -> None:
+    """Raise `TooLarge` if a compaction would let the window's summaries grow past their limit. The
+    token budget does not bound them, because metadata has no tokens."""
+    first, last = request.covers or (0, request.through_seq or context.meta.last_seq)
+    summaries = [item for item in context.window.items if type(item) is SummaryItem]
+    staying = [item for item in summaries if item.seq < first or item.to_seq > last]
+    size = sum(len(item.body) for item in staying) + sum(len(each.fields) for each in replacement)
+    if size > max(SUMMARIES_BYTES_MAX, sum(len(item.body) for item in summaries)):
+        raise TooLarge(
+            f"The window's summaries would have {size} bytes, and the maximum is"
+            f" {SUMMARIES_BYTES_MAX}. Replace earlier summaries too, or send a smaller one.",
+            field="replacement",
+        )
 
 
 def _check_replaced_files(
