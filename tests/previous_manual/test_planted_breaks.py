@@ -32,7 +32,7 @@ PLANTED = [
     ),
     (
         "python context_windows convert",
-        "library/context_windows/exports.py",
+        "library/context_windows/__init__.py",
         '    "convert",\n',
         "",
     ),

@@ -85,11 +85,22 @@ def _server_names(source: Path) -> dict[str, Schema]:
     return dict(json.loads(subprocess.check_output(command, cwd=source, env=environment)))
 
 
+def metric_words(text: str) -> set[str]:
+    """The spellings of each metric that `text` names in full. The source may build a name from a
+    prefix, and Prometheus adds `_total`."""
+    words: set[str] = set()
+    for metric in re.findall(r"contextstore_\w+", text):
+        parts = metric.removesuffix("_total").split("_")
+        words.update("_".join(parts[start:]) for start in range(min(3, len(parts) - 1)))
+    return words
+
+
 def _compound_words(source: Path) -> set[str]:
     """Metrics, log events, error codes, headers, labels and columns are in no schema. Such a name
     has certainly gone once the source no longer has the word."""
     files = [file for each in PACKAGES for file in (source / each).glob("context*/**/*.py")]
-    return set(COMPOUND.findall(" ".join(set(" ".join(map(_text, files)).split()))))
+    text = " ".join(set(" ".join(map(_text, files)).split()))
+    return set(COMPOUND.findall(text)) | metric_words(text)
 
 
 def _found(pattern: str, file: Path) -> list[str]:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from support.previous_manual.blocks import Manual
-from support.previous_manual.names import KINDS
+from support.previous_manual.names import KINDS, metric_words
 from support.previous_manual.python_names import Schema
 
 EXPORT_DEPTH = 2
@@ -126,11 +126,7 @@ def _words(text: str) -> set[str]:
     words = {
         word for pattern in (r"\w+", r"\w[\w-]*", r"\w+\(") for word in re.findall(pattern, text)
     }
-    # The source builds the name of a metric from a prefix, and Prometheus adds `_total`.
-    for metric in re.findall(r"contextstore_\w+", text):
-        parts = metric.removesuffix("_total").split("_")
-        words.update("_".join(parts[start:]) for start in range(min(3, len(parts) - 1)))
-    return words
+    return words | metric_words(text)
 
 
 def _words_of_help(command: Schema) -> dict[str, list[str]]:
