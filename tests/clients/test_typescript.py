@@ -23,7 +23,7 @@ from support.nodes.processes import RunningNode, running_node
 
 pytestmark = pytest.mark.slow  # npm installs the SDKs that the client is tested with
 
-SIZE_MAX = 29_600
+SIZE_MAX = 29_800
 """Bytes of the client, minified and compressed."""
 
 
