@@ -258,7 +258,7 @@ NEW_COLUMN = (
     "pending_deletions(ordinal INTEGER PRIMARY KEY)",
     "pending_deletions(ordinal)",
 )
-NEW_FIELD = (ROWS, "] = {}\n\n\n_machines", "] = {}\n    more: int = 0\n\n\n_machines")
+NEW_FIELD = (ROWS, "\n\n\n_machines = ", "\n    more: int = 0\n\n\n_machines = ")
 FIELD_BETWEEN = (ROWS, "    reached_ms: int = 0\n", "    more: int = 0\n    reached_ms: int = 0\n")
 RELEASED_FORMAT = (
     "context_node.storage.migrations",
