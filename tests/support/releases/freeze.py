@@ -37,6 +37,7 @@ Ask = Callable[..., Any]
 NODE_FLAGS = ("--shards", "2", "--archive-flush-s", "0.05", "--archive-tail-keep", "20")
 PICTURE = b"\xff\xd8\xff" + bytes(range(250)) * 80
 TOOL = {"type": "function", "function": {"name": "order", "parameters": {"type": "object"}}}
+GROUPS = "account", "user", "model"
 USAGE = {"model": "gpt-5.2", "usage": {"prompt_tokens": 900, "completion_tokens": 20}}
 
 
@@ -114,6 +115,7 @@ def converse(url: str, secret: tuple[str, str]) -> dict[str, Any]:
     take_turns(ask)
     run_tools(ask)
     keep_requests(ask)
+    record_relations(ask)
 
     with running_model() as model, running_gateway(url, model.url, *secret) as gateway:
         first = gateway.post("My name is Ana.", user="ana").json()["id"]
@@ -209,6 +211,57 @@ def keep_requests(ask: Ask) -> None:
     ask("POST", turn, {"messages": [answer]})
 
 
+def record_relations(ask: Ask) -> None:
+    """Leave the usage of accounts, copies with their origins, forks that a deletion has closed, a
+    sidebar, a merged guest, a cue, a guard's checks, a generated title, and wide metadata."""
+    begin, window = partial(begin_turn, ask), {"format": "openai"}
+    question, call, result, answer = tool_turn(1)
+    question["id"] = "q1"
+
+    ask("PUT", "/contexts/billed?user=dora", {})
+    ask("PUT", "/contexts/billed/members?user=dora", {"add": ["emil", "fay"], "remove": []})
+    for user, account in ("dora", "shop"), ("emil", "shop"), ("fay", "former"):
+        body = {"token": user, "account": account, "message": question | {"id": f"of-{user}"}}
+        ask("POST", f"/contexts/billed/turns?user={user}", body)
+        usage = {"model": "gpt-5.2", "input_tokens": 900, "output_tokens": 40}
+        ask(
+            "POST",
+            f"/contexts/billed/turns/{user}/messages",
+            {"messages": [answer | {"usage": usage}]},
+        )
+    ask("POST", "/accounts/erasures", {"account": "former"})
+    ask("PATCH", "/contexts/billed/messages/4/metadata?user=emil", {"metadata": {"rating": "down"}})
+    ask("PATCH", "/contexts/billed/own?user=dora", {"own": {"pinned": True, "tags": ["orders"]}})
+    ask("PATCH", "/contexts/billed/own?user=emil", {"own": {"folder": "work"}, "read_seq": 6})
+
+    turn = begin("copied", "original-turn", message=question)
+    for message in call, result, answer:
+        ask("POST", turn, {"messages": [message]})
+    append(ask, "copied", said("user", "The door code is 9031.", id="after"))
+    turn = begin("copied", "copying-turn", question="q1", regenerate="again")
+    ask("POST", turn, {"messages": [answer]})
+
+    ask("PUT", "/contexts/source?user=dora", {})
+    append(ask, "source", question, answer)
+    public = {"user": "dora", "visibility": "public"}
+    ask("POST", "/contexts/source/fork", {"id": "link", "metadata": public})
+    ask("POST", "/contexts/link/fork", {"id": "link-of-link", "metadata": public})
+    ask("DELETE", "/contexts/source?purge_after=5200w")
+
+    ask("PUT", "/contexts/of-guest?user=guest-7", {})
+    turn = begin("of-guest", "greeting-turn", cue={"id": "greeting", "text": "Greet the user."})
+    ask("POST", turn, {"messages": [said("assistant", "Hello!")]})
+    turn = begin("of-guest", "checked-turn", message=question, guard=True)
+    (unchecked,) = ask("POST", turn, {"window": window})["unchecked"]
+    ask("POST", turn, {"passed": [unchecked["key"]], "messages": [answer]})
+    seq = ask("GET", "/contexts/of-guest")["preview_seq"]
+    title = {"suggested_title": "An order", "suggested_title_seq": seq}
+    ask("PATCH", "/contexts/of-guest/metadata", {"metadata": title})
+    ask("POST", "/user-merges", {"user": "guest-7", "into": "dora"})
+
+    ask("PUT", "/contexts/wide", {"metadata": {f"field{at}": at for at in range(100)}})
+
+
 def begin_turn(ask: Ask, context_id: str, token: str, **more: Any) -> str:
     """Returns the path for the turn's writes."""
     ask("POST", f"/contexts/{context_id}/turns?create=true", {"token": token, **more})
@@ -253,7 +306,13 @@ def readable(url: str) -> list[str]:
         "/v1/contexts/requests/context?format=openai&for_seq=2",
         "/v1/contexts/requests/context?format=openai&for_seq=4",
         "/v1/contexts/team/messages?user=ben",
+        "/v1/contexts/billed/messages?user=emil",
+        "/v1/contexts/billed/own",
+        "/v1/contexts?metadata.field99=99",
+        "/v1/contexts/copied/messages?branch=all",
         "/v1/contexts/erased/search?q=Answer",
+        *(f'/v1/chat-lists {{"user": "{user}"}}' for user in ("dora", "emil")),
+        *(f'/v1/accounts/usage {{"since": "2026-01-01T00:00:00Z", "by": "{by}"}}' for by in GROUPS),
         f"/v1/contexts/fork/files/{sha256(PICTURE).hexdigest()}",
     ]
 

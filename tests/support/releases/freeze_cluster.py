@@ -35,6 +35,7 @@ from support.releases.freeze import (
     begin_turn,
     contexts,
     keep_requests,
+    record_relations,
     run_tools,
     said,
     take_turns,
@@ -89,6 +90,9 @@ def write_and_kill(cluster: ReleaseCluster, release: str) -> dict[str, Any]:
     for kind in KINDS:
         ask("PUT", f"/contexts/{kind}", {"token_budget": 900})
     for phase, node in enumerate((third, second, first)):
+        # A fork makes its leader store its state. The second node is about to do so anyway.
+        if node is second and release not in ("0.4", "0.5", "0.6"):
+            record_relations(ask)
         converse(ask, chats, phase)
         cluster.replace(node, program)
     third.kill()

@@ -9,7 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from support.api.cluster_calls import call, download
+from support.api.cluster_calls import call, download, send
 from support.archive.postgres import programs
 
 RELEASES = Path(__file__).parents[2] / "releases"
@@ -84,11 +84,15 @@ def gateway_secret(folder: Path) -> tuple[str, str]:
 
 
 def read(url: str, path: str) -> Any:
-    """The response to a GET, as JSON. A file is given by its hash."""
+    """The response to a GET, as JSON, or to a POST if its body follows the path after a space. A
+    file is given by its hash."""
+    path, _, body = path.partition(" ")
+    if body:  # A list's token of changes is valid only until the node restarts.
+        return {**send(url + path, "POST", json.loads(body)), "since": None}
     if "/files/" in path:
         return sha256(download(url + path)).hexdigest()
-    status, body = call(url + path)
-    return body if status == 200 else {"status": status}
+    status, response = call(url + path)
+    return response if status == 200 else {"status": status}
 
 
 def assert_reads(
