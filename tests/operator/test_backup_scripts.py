@@ -75,8 +75,8 @@ def test_a_job_backs_up_prunes_and_restores_and_may_be_repeated(tmp_path: Path) 
         assert isinstance(second, job_state.Succeeded) and second.removed == ("a",)
         missing = restore("a")
         assert isinstance(missing, job_state.Failed) and "has no backup a" in missing.cause
-        until = {"recovered_until": second.result["started_at"]}
-        assert restore("") == job_state.Succeeded(second.result | until)
+        more = {"source": "backup", "recovered_until": second.result["started_at"]}
+        assert restore("") == job_state.Succeeded(second.result | more)
 
 
 @pytest.mark.slow
