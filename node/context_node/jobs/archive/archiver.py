@@ -133,6 +133,8 @@ class Archiver:
         )
         self._old_row_expiry = OldRowExpiry(archive)
         self._is_open = False
+        self._reported_revision = 0
+        """The revision of the lineage at the last check-in."""
         self._has_more = False
         self._logged: set[str] = set()
         """Error texts that were already logged. Each is logged once while its problem lasts."""
@@ -274,7 +276,9 @@ class Archiver:
             return True
         if not self._is_open:
             await self._open()
-        if self._loop.time() >= self._check_in_at:
+        # Until the archive has the site, a recovery there would count as a mere copy.
+        has_news = self._shards.lineage.revision != self._reported_revision
+        if has_news or self._loop.time() >= self._check_in_at:
             await self._check_in()
         self._begin_turns(led)
         ended = await self._collect_turns()
@@ -327,6 +331,7 @@ class Archiver:
         for shard, led in self._led.items():
             if shard not in compared and comparing.get(shard) != server:
                 led.suspect(server)
+        self._reported_revision = lineage.revision if lineage else 0
         self._check_in_at = self._loop.time() + PING_S
 
     async def _collect_turns(self) -> dict[int, TurnResult]:
