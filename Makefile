@@ -64,7 +64,7 @@ TESTERS ?= $(shell echo $$(( 3 * $$(getconf _NPROCESSORS_ONLN) / 2 )))
 TESTS = -m pytest -m "not slow" --in-memory -n $(TESTERS) --dist loadfile $(ARGS)
 TEST_PYTHON := $(WITH) postgres,helm,node,minio $(BIN)/python
 
-test: setup-tests ## Run the tests, in under three minutes (ARGS="tests/contexts -k pins")
+test: setup-tests ## Run the tests, in a few minutes (ARGS="tests/contexts -k pins")
 	PYTHONHASHSEED=0 $(TEST_PYTHON) $(TESTS)
 
 e2e: setup ## Test the operator on a local Kubernetes (hours; with more cores ARGS="-n 3 --dist loadfile" uses three; ARGS="-m core" runs the most important)
