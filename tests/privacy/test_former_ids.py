@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
@@ -26,6 +27,10 @@ async def erase(one: Served, user: str = "ann", **body: Any) -> Any:
 
 async def payers(one: Served) -> set[str]:
     return set(await used(one, "user"))
+
+
+async def facts(one: Served, user: str) -> int:
+    return len((await one.ask("GET", f"/profile?metadata.user={user}"))["entries"])
 
 
 async def join(one: Served, id: str = "team", user: str = "guest") -> None:
@@ -136,3 +141,24 @@ async def test_a_users_chat_cannot_pass_for_a_record(tmp_path: Path) -> None:
         await erase(one)
 
         assert await holders(one) == {"team"}
+
+
+@pytest.mark.parametrize("fields", [{}, {"org": "acme"}])
+async def test_the_facts_that_did_not_fit_go_with_the_account(tmp_path: Path, fields: Any) -> None:
+    async with served(tmp_path) as one:
+        await one.chat("chat", metadata={"user": "ann", "org": "acme"})
+        for letter in "abcdefgh":
+            await one.ask("POST", "/profile?metadata.user=ann", {"text": f"{letter} " * 247 + "x"})
+        for user in "guest", "stranger":
+            await one.ask("POST", f"/profile?metadata.user={user}", {"text": f"{user} " * 40})
+        await merge(one)
+        assert await facts(one, "guest") == 1
+
+        query = urlencode({f"metadata.{name}": value for name, value in fields.items()})
+        export = await one.api.get(f"/v1/export?metadata.user=ann&{query}")
+        receipt = await erase(one, metadata={"user": "ann"} | fields)
+
+        assert export.body.count(b"guest " * 39) == 1 and b"stranger" not in export.body
+        assert receipt["complete"]
+        assert (await facts(one, "guest"), await facts(one, "stranger")) == (0, 1)
+        assert len(await one.ids()) == 1

@@ -241,7 +241,11 @@ class Service:
             before_erasure=lambda id, seqs: LastBookings(self.stops).before_erasure(id, seqs),
         )
         self.threads = Threads(
-            **common, erasures=self.erasures, lists=self.lists, tenants=self.tenants
+            **common,
+            erasures=self.erasures,
+            lists=self.lists,
+            tenants=self.tenants,
+            feature_level=feature_level,
         )
         self.purged_forks = PurgedForks(**common, feature_level=feature_level)
         self.descendants = Descendants(
@@ -369,7 +373,12 @@ class Service:
             feature_level=feature_level,
         )
         self.selections = Selections(
-            **common, writes=self.writes, files=self.files, tenants=self.tenants
+            **common,
+            writes=self.writes,
+            files=self.files,
+            tenants=self.tenants,
+            former_ids=self.former_ids,
+            threads=self.threads,
         )
         self.audit = Audit(**common)
         self.ledger = Ledger(**common)

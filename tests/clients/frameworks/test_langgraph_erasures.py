@@ -328,3 +328,21 @@ def test_each_run_postpones_the_expiry_of_the_messages(store: Store, chat_id: st
     graph.update_state(thread, {"notes": "No new message."})
 
     assert expiry() > first
+
+
+@pytest.mark.parametrize("ending", ["", "x" * 80], ids=["short id", "long id"])
+def test_a_thread_goes_with_a_user_who_was_named_after_its_last_run(
+    store: Store, chat_id: str, ending: str
+) -> None:
+    own, other = f"{chat_id}{ending}-1", f"{chat_id}{ending}-2"
+    for id, secret in (own, SECRET), (other, "marmalade"):
+        noting_graph(store).invoke({"messages": [("user", secret)]}, thread_of(id))
+    user = {"user": chat_id}
+    store.context(own).update(metadata=user)
+    exported = [line["id"] for line in store.export(metadata=user)]
+
+    receipt = store.erase(metadata=user)
+
+    assert receipt.complete and sorted(exported) == sorted(receipt.ids) != [own]
+    assert SECRET not in stored_text(store, chat_id)
+    assert "marmalade" in str([*ContextStoreSaver(store).list(thread_of(other))])

@@ -1,9 +1,10 @@
 """Records the ids that a user had before a merge, so that an erasure or an export finds them.
 
-A merge cannot move what a guest has said in the chats of others, or their usage. So it leaves a
-*merge record*: a context without messages, whose metadata names both users. As a context, it is in
-each backup and in the archive. Its id has the form of a profile's, which keeps it out of users'
-lists and searches. It lasts for as long as anything is stored under the guest's id.
+A merge cannot move what a guest has said in the chats of others, their usage, or the facts that do
+not fit the account's profile. So it leaves a *merge record*: a context without messages, whose
+metadata names both users. As a context, it is in each backup and in the archive. Its id has the
+form of a profile's, which keeps it out of users' lists and searches. An erasure purges it once
+nothing is stored under the guest's id.
 """
 
 from contextlib import suppress
@@ -66,6 +67,11 @@ class FormerIds:
                 found.append(former)
         return found
 
+    async def profile_ids(self, selector: Selector) -> list[str]:
+        """Return the ids of the profiles that the selector's user may have under former ids."""
+        _, *former = await self.selectors(selector)
+        return [self._profile_id(each.prefix, each.user) for each in former]
+
     async def drop_unneeded(self, selector: Selector, actor: Actor) -> None:
         """After a user's erasure, purge those of their records that lead to nothing any more."""
         if not selector.user:
@@ -106,14 +112,20 @@ class FormerIds:
         return False
 
     async def _has_data(self, prefix: str, user: str) -> bool:
-        """Whether a user has ever joined a chat under `prefix`, or has usage."""
-        for is_member in "true", "false":
-            request = ListContexts(prefix, "any", {MEMBER + user: is_member}, limit=1)
+        """Whether a user has ever joined a chat under `prefix`, or has a profile or usage."""
+        for request in (
+            ListContexts(prefix, "any", {MEMBER + user: "true"}, limit=1),
+            ListContexts(prefix, "any", {MEMBER + user: "false"}, limit=1),
+            ListContexts(self._profile_id(prefix, user), "any", limit=1),
+        ):
             async for _ in self.lists.all_contexts(request):
                 return True
         async for _ in self.account_sums.of_user(self.tenants.of(prefix), user):
             return True
         return False
+
+    def _profile_id(self, prefix: str, user: str) -> str:
+        return RecallScope(self.tenants.of(prefix), OWNER, user).profile_id
 
 
 def _recorded(view: ContextView) -> Merge | None:

@@ -3,7 +3,7 @@
 The data includes the user's chats, which are selected by id prefix and metadata. It also includes
 the user's *profile*, a separate context of facts remembered about them. A profile's id does not
 identify the user, so it is found through the chats. It is left out if an unselected chat still uses
-it.
+it. The LangGraph thread of a chat goes with that chat, whatever the thread's own metadata says.
 """
 
 import asyncio
@@ -22,12 +22,16 @@ from context_node.service.contexts.writes import Writes, purge_all
 from context_node.service.files.files import Files
 from context_node.service.lookups import Tenants, pause, stored_replica
 from context_node.service.positions import find_positions
+from context_node.service.privacy.former_ids import FormerIds
 from context_node.service.privacy.selectors import Selector
+from context_node.service.privacy.threads import Threads
 from context_node.service.routing import On, Operations, read, write
 from context_node.service.search.scopes import chats_in_scope
 from context_node.state.api.errors import ApiError, OutcomeUnknown, Unavailable
 from context_node.state.shard.audit import Actor
 from context_node.state.shard.context import ACTIVE, read_meta
+from context_node.state.shard.list_filter import CHECKPOINTS_SIGN
+from context_node.state.shard.members import OWNER
 from context_node.state.shard.sharing import RecallScope, is_profile, named_scopes
 
 PAGE_CONTEXTS = 1_000
@@ -91,6 +95,8 @@ class Selections(Operations):
     writes: Writes
     files: Files
     tenants: Tenants
+    former_ids: FormerIds
+    threads: Threads
     _purging: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def select(self, selector: Selector, start: PageStart = FIRST_PAGE) -> Selection:
@@ -101,7 +107,18 @@ class Selections(Operations):
         """
         page = await self._matches(selector, start)
         profiles, kept = await self._profiles(selector, page.contexts)
+        related = await self.threads.contexts_of([one.id for one in page.contexts])
+        # The profiles of a user's former ids go with the user's own, so on only one page.
+        if not selector.other_fields:
+            has_own_profile = start == FIRST_PAGE
+        else:
+            own_id = RecallScope(self.tenants.of(selector.prefix), OWNER, selector.user).profile_id
+            has_own_profile = any(one.id == own_id for one in profiles)
+        if has_own_profile:
+            related += await self.former_ids.profile_ids(selector)
         page.contexts += profiles
+        for shard, ids in self._by_shard(dict.fromkeys(related)).items():
+            page.contexts += await self.unselected_in_shard(shard, selector, ids)
         page.kept_profiles = [] if selector.metadata else kept
         has_kept = start.has_kept_profiles or bool(page.kept_profiles)
         page.next = page.next and page.next._replace(has_kept_profiles=has_kept)
@@ -149,10 +166,13 @@ class Selections(Operations):
         """
         page = selected or await self.select(selector, start)
         profiles = [one for one in page.contexts if is_profile(one.id)]
-        chats = [one for one in page.contexts if not is_profile(one.id)]
+        others = [one for one in page.contexts if not is_profile(one.id)]
+        threads = [one for one in others if CHECKPOINTS_SIGN in one.id]
+        chats = [one for one in others if CHECKPOINTS_SIGN not in one.id]
         try:
-            # The profiles go first, because a repeat could not find them without their chats.
+            # Profiles and threads go first, because a repeat finds them only through their chats.
             purged = await self._purge(profiles, actor, None)
+            purged += await self._purge(threads, actor, closed_prefix)
             purged += await self._purge(chats, actor, closed_prefix)
             if page.next is None:
                 purged += await self._purge_new_forks(selector, actor, closed_prefix)

@@ -8,6 +8,7 @@ An erasure looks at the links after it has changed the chat, and an append of li
 chat after it has stored them. So whichever comes second erases the records.
 """
 
+import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,7 +18,15 @@ import msgspec
 
 from context_node.admission.scheduler import next_slice
 from context_node.cluster.replication.command_needs import id_rows
-from context_node.service.lookups import Tenants, find_context, require_context
+from context_node.service.feature_level import FeatureLevel
+from context_node.service.lookups import (
+    Tenants,
+    find_context,
+    pause,
+    require_context,
+    stored_replica,
+)
+from context_node.service.positions import find_positions, stored_meta
 from context_node.service.privacy.graph_versions import id_in_graph
 from context_node.service.privacy.message_erasures import MessageErasures
 from context_node.service.reads.lists import Lists
@@ -32,15 +41,19 @@ from context_node.state.api.errors import (
 from context_node.state.api.requests import ListContexts
 from context_node.state.shard.audit import NO_ACTOR, Actor
 from context_node.state.shard.erasures import erased_seqs
-from context_node.state.shard.list_filter import CHECKPOINTS_SIGN, holds_graph_messages
+from context_node.state.shard.list_filter import CHECKPOINTS_SIGN, ListFilter, holds_graph_messages
 from context_node.storage.errors import StorageError
 
 THREAD_ID_CHARS: Final = 100
 """How much of a thread's id the ids of its contexts repeat, after the client's prefix."""
 
+THREADS_LEVEL: Final = 7
+"""From this feature level on, every node can list the threads of chats."""
+
 READ_BYTES: Final = 1 << 20
 
 _LINKS: Final = "data-langgraph-links"
+_CHECKPOINTS: Final = ListFilter(ListContexts("", "any", {"langgraph": "checkpoints"}))
 _APART: Final = "messages_apart"
 """The metadata field of checkpoints that have no messages of their own."""
 
@@ -65,6 +78,11 @@ class _Message(msgspec.Struct, frozen=True):
 _decode = msgspec.json.Decoder(_Message).decode
 
 
+def _prefix_of(chat_id: str) -> str:
+    """Return how the ids of the contexts of a chat's thread begin."""
+    return chat_id[:THREAD_ID_CHARS] + CHECKPOINTS_SIGN * (len(chat_id) <= THREAD_ID_CHARS)
+
+
 @dataclass(kw_only=True, eq=False)
 class Threads(Operations):
     """If a method fails, call it again to complete the erasure."""
@@ -72,6 +90,30 @@ class Threads(Operations):
     erasures: MessageErasures
     lists: Lists
     tenants: Tenants
+    feature_level: FeatureLevel
+
+    async def contexts_of(self, chat_ids: list[str]) -> list[str]:
+        """Return the ids of the contexts that hold the threads of these chats."""
+        found = list[str]()
+        if chat_ids and await self.feature_level.has(THREADS_LEVEL):
+            for shard in range(self.shards.count):
+                found += await self.thread_contexts_in_shard(shard, chat_ids)
+        return found
+
+    @read(On.SHARD_REPLICA)
+    async def thread_contexts_in_shard(self, shard: int, chat_ids: list[str]) -> list[str]:
+        replica, found = await stored_replica(self.shards, shard), list[str]()
+        if not await find_positions(replica, _CHECKPOINTS, None, 1):
+            return found  # Most apps have no threads.
+        chats = {*chat_ids}
+        for prefix in {_prefix_of(chat_id) for chat_id in chats}:
+            await pause(replica)
+            wanted = ListFilter(ListContexts(prefix, "any"))
+            for _, context_id in await find_positions(replica, wanted, None, sys.maxsize):
+                meta = stored_meta(replica, context_id)
+                if meta and self._chat_of(context_id, msgspec.json.decode(meta.metadata)) in chats:
+                    found.append(context_id)
+        return found
 
     async def erase_in_threads(
         self, erased: Erased, actor: Actor, on_progress: Callable[[], None]
@@ -96,8 +138,7 @@ class Threads(Operations):
     async def erase_in_thread(self, chat_id: str, seqs: Collection[int], actor: Actor) -> bool:
         """Erase from a chat's thread whatever the chat has erased. Returns whether checkpoints may
         still have the text of the messages `seqs`, which is never so without a thread."""
-        prefix = chat_id[:THREAD_ID_CHARS] + CHECKPOINTS_SIGN * (len(chat_id) <= THREAD_ID_CHARS)
-        listed = self.lists.all_contexts(ListContexts(prefix, "any", limit=1_000))
+        listed = self.lists.all_contexts(ListContexts(_prefix_of(chat_id), "any", limit=1_000))
         views = [at async for at in listed if self._chat_of(at.id, at.metadata) == chat_id]
         followed = set[int]()
         for view in views:
