@@ -34,7 +34,7 @@ FILLED_IN = {
     ":VERSION": f":{NEXT_VERSION}",
 }
 PUBLISHING = re.compile(r"^(make image|docker push) .*\n", re.MULTILINE)
-WITHOUT_KUBERNETES = re.compile(r"^contextstore backup ", re.MULTILINE)
+WITHOUT_KUBERNETES = re.compile(r"^contextstore (backup|cluster) ", re.MULTILINE)
 REPOSITORY = "registry.example/contextstore"
 
 
