@@ -4,6 +4,7 @@ import asyncio
 import logging
 import re
 import resource
+import socket
 from contextlib import suppress
 
 import msgspec
@@ -62,8 +63,11 @@ class Raw:
 
 
 async def connected(api: Api, sent: bytes = b"") -> Raw:
-    reader, writer = await asyncio.open_connection(api.server.host, api.server.port)
-    writer.write(sent)
+    # The server shares this event loop, so it starts no timer before `sent` has arrived.
+    connection = socket.create_connection((api.server.host, api.server.port))
+    count = connection.send(sent[:4096])
+    reader, writer = await asyncio.open_connection(sock=connection)
+    writer.write(sent[count:])
     return Raw(reader, writer)
 
 
@@ -92,7 +96,9 @@ async def test_the_header_timeout_does_not_end_a_running_request() -> None:
 
     service.before = wait
     async with http_api(service, limits=HttpLimits(header_timeout_s=0.05)) as api:
-        request = asyncio.create_task(api.append("c1"))
+        head = b"POST %b HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n" % APPEND
+        head += b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(MESSAGE)
+        request = await connected(api, head + MESSAGE)
         await until(
             lambda: api.server.environment.metrics.in_flight == 1, "the request to be in flight"
         )
@@ -100,7 +106,7 @@ async def test_the_header_timeout_does_not_end_a_running_request() -> None:
             "a later connection timed out"
         )
         gate.set()
-        assert (await request).status == 201
+        assert (await request.all_until_closed()).startswith(b"HTTP/1.1 201 ")
 
 
 async def test_incomplete_headers_do_not_prolong_keep_alive(
