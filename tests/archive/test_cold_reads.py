@@ -29,6 +29,7 @@ from support.archive import archive_rows
 from support.archive.archive_calls import archived, history, metric
 from support.archive.archived_nodes import ArchivedNode, archived_node, shown
 from support.archive.postgres import PostgresServer
+from support.backups.restored_nodes import comparable
 from support.machine.waiting import wait_until
 from support.nodes.in_process import NodeLife, life, run
 from support.nodes.processes import running_node
@@ -87,7 +88,7 @@ async def change(rng: Random, services: list[Any]) -> None:
     for service in services:
         same = Random(seed)
         try:
-            responses.append(await _changed(same, service, context_id, kind))
+            responses.append(comparable(await _changed(same, service, context_id, kind)))
         except ApiError as error:
             responses.append(error.code)
     assert all(response == responses[0] for response in responses), (context_id, kind, responses)

@@ -1,5 +1,6 @@
 """`contextstore archive restore` brings a lost cluster back exactly from its archive."""
 
+import asyncio
 import re
 import subprocess
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import pytest
 
 from context_node.jobs.archive import schema, views
 from support.api.cluster_calls import call
+from support.archive import archive_rows
 from support.archive.archive_calls import query, wait_for_tables
 from support.archive.postgres import PostgresServer
 from support.disks.filled_nodes import (
@@ -206,9 +208,7 @@ def copy_of_archive(source: str, target: str) -> None:
     ]
     query(target, "CREATE SCHEMA contextstore")
     for statement in (schema.MAKE_META, *schema.MIGRATIONS, *views.STEPS):
-        for each in statement.format(schema="contextstore").split(";\n"):
-            if each.strip():
-                query(target, each)
+        asyncio.run(archive_rows.execute(target, statement.format(schema="contextstore")))
     for table in tables:
         rows = query(source, f"SELECT * FROM contextstore.{table}")
         for row in rows:

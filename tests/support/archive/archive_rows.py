@@ -89,6 +89,15 @@ async def query(dsn: str, statement: str, *values: Any) -> list[Any]:
         await connection.close()
 
 
+async def execute(dsn: str, script: str) -> None:
+    """Run any number of statements on a new connection."""
+    connection = await asyncpg.connect(dsn)
+    try:
+        await connection.execute(script)
+    finally:
+        await connection.close()
+
+
 async def until_found(dsn: str, statement: str, rows: list[Any]) -> None:
     """Repeat a query until it returns `rows`. `run` limits the time."""
     while True:

@@ -14,9 +14,11 @@ from context_node.jobs.backup.erasures import KnownErasures
 from context_node.jobs.backup.format import Manifest
 from context_node.jobs.backup.resharding import PART_BYTES, plan_restore, restore_id
 from context_node.jobs.backup.usage_rows import RestoredUsage
+from context_node.service.answers.writing.replies import TurnStep
 from context_node.service.service import Service
 from context_node.state.api.errors import ApiError
 from context_node.state.api.requests import Append, Fork, PatchMetadata, ReadWindow
+from context_node.state.api.results import Appended
 from context_windows.formats.reading.registry import FORMATS
 from context_windows.formats.reading.usage import TokenUsage
 from context_windows.preparation.new_messages import NewMessage
@@ -91,6 +93,8 @@ def comparable(value: Any) -> Any:
     """A result without what belongs to one cluster: incarnation and archive position."""
     if hasattr(value, "archived_seq"):
         return replace(value, incarnation="", archived_seq=0)
+    if isinstance(value, Appended | TurnStep):
+        return replace(value, incarnation=None)
     if hasattr(value, "is_created"):
         return value.is_created, comparable(value.view)
     return value
