@@ -209,11 +209,12 @@ RUST_SOURCES := $(wildcard $(addprefix node/native/,Cargo.toml Cargo.lock src/*.
 # `$(call build_server,PROFILE)` compiles the extension with a profile of Cargo.toml, and makes a
 # wheel that points at the sources (PEP 660). Through uv, the build would lock .venv against the
 # other steps, and hide cargo's progress.
-build_server = rm -rf build/editable && PYTHONWARNINGS=ignore SETUPTOOLS_RUST_CARGO_PROFILE=$(1) \
+build_server = rm -rf build/editable node/context_node/*.so && \
+	PYTHONWARNINGS=ignore SETUPTOOLS_RUST_CARGO_PROFILE=$(1) \
 	$(WITH) rust $(BIN)/python -c 'import setuptools.build_meta as backend; \
 	backend.build_editable("build/editable", {"--global-option": "--quiet"})' >/dev/null
 
-$(VENV)/.extension: $(VENV)/.python pyproject.toml $(RUST_SOURCES)
+$(VENV)/.extension: $(VENV)/.python pyproject.toml setup.py $(RUST_SOURCES)
 	@echo "Building the Rust extension (about a minute the first time)"
 	@$(call build_server,quick)
 	@$(INSTALL) --quiet --no-deps --reinstall build/editable/*.whl

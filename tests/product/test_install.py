@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from context_node import _native
 from support.api.cluster_calls import send
 from support.machine.environments import OTHER_PYTHONS, PYTHON_SDKS
 from support.machine.missing import skip_outside_ci
@@ -111,6 +112,10 @@ def test_the_library_installs_alone_without_a_compiler(tmp_path: Path, program: 
     sdks = r"(?m)^(?:openai|anthropic|google-genai|langchain-core)==\S+"
     run(*install, *re.findall(sdks, (ROOT / PYTHON_SDKS.lock).read_text()))
     run(python, "tests/library/real_sdks.py", ROOT / "docs/using/library.md")
+
+
+def test_each_python_finds_the_extension_whichever_has_built_it() -> None:
+    assert Path(_native.__file__).name == "_native.abi3.so"
 
 
 @pytest.mark.slow

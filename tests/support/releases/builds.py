@@ -10,6 +10,7 @@ from pathlib import Path
 
 from support.clients.typescript_client import SCRIPTS, install
 from support.machine.missing import skip_outside_ci
+from support.machine.project_tools import tool
 from support.nodes.processes import clean_environment
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -49,7 +50,10 @@ def built_release(release: str, target: str = ".venv/.node") -> Path:
         # Its own folder, so that cargo never takes an old extension for that of this clone.
         crates = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "build/cargo")) / "releases"
         environment = clean_environment(CARGO_TARGET_DIR=str(crates), MAKEFLAGS="")
-        subprocess.run(["make", "--silent", target], cwd=folder, env=environment, check=True)
+        # Up to 0.6, a wheel that a newer Python has built does not run in the release's image.
+        python = tool("programs").install("oldest-python") / "python"
+        command = ["make", "--silent", target, f"PYTHON={python}"]
+        subprocess.run(command, cwd=folder, env=environment, check=True)
     return folder
 
 
