@@ -36,9 +36,9 @@ async def test_w21_the_middle_of_a_pasted_page_comes_with_its_ends(
 @pytest.mark.slow
 @pytest.mark.full
 async def test_w21_a_quote_that_is_shortened_twice_shows_each_cut_once():
-    rows = [f"Row {at}\t{'walnuts' if at == 40 else 'rice'}\t{at * 7919}\t" for at in range(90)]
+    rows = [f"Row {at}\t{'walnuts' if at == 40 else 'rice'}\t{at * 7919}\t" for at in range(200)]
     policy = {**ALWAYS, "recall": {"when": "always", "tokens": 600}}
-    for size in range(1_200, 1_700, 50):
+    for size in range(2_100, 2_600, 100):  # A shorter one is a sentence, which is never cut.
         table = f"Check this table: {' '.join(rows)[:size]}"
         block = await recalled(chat(table, "Done."), "Walnuts?", policy)
         assert "walnuts" in block and "… …" not in block

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from context_node.service.answers.live import drafts
-from context_node.state.api.views import ContextView
 from support.api.service_calls import everything
 from support.fault_runs.node_lives import random_write
 from support.machine.effort import seeds
@@ -36,11 +35,9 @@ def without_incarnation(response: Any) -> Any:
     the empty entry of a new term."""
     if isinstance(response, tuple):
         return tuple(without_incarnation(each) for each in response)
-    return (
-        msgspec.structs.replace(response, incarnation="")
-        if isinstance(response, ContextView)
-        else response
-    )
+    if hasattr(response, "incarnation"):
+        return msgspec.structs.replace(response, incarnation=None)
+    return response
 
 
 async def seen(node: NodeLife) -> dict[str, Any]:
