@@ -8,7 +8,7 @@ const ID_CHARS_MAX = 256;
  * An undefined id would put all users into one context.
  */
 export function fitsPath(id: unknown): id is string {
-  return typeof id === "string" && !["", ".", ".."].includes(id) && !/\p{Surrogate}/u.test(id);
+  return typeof id === "string" && !["", ".", ".."].includes(id) && !/[\ud800-\udfff]/u.test(id);
 }
 
 /** Whether it is worth asking a node for the chat that a page has named. */
