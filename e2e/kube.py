@@ -71,7 +71,7 @@ def parsed_arguments() -> argparse.Namespace:
     if bool(options.context) != bool(options.image):
         parser.error("give --context together with --image, an image that it can pull")
     if options.image and not re.fullmatch(r"[^@\s]+:[\w.-]+", options.image):
-        parser.error("--image needs a tag, such as registry.example/contextstore:0.6.0")
+        parser.error("--image needs a tag, such as registry.example/contextstore:0.7.0")
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", options.name):
         parser.error("--name may have lowercase letters, digits and hyphens")
     return options

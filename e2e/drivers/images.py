@@ -1,6 +1,6 @@
 """The Dockerfiles of the images that only tests need."""
 
-NEXT_VERSION = "0.6.1"
+NEXT_VERSION = "0.7.1"
 POSTGRES_PROGRAMS = "/opt/postgres"
 MINIO_DOCKERFILE = "FROM scratch\nCOPY minio /usr/bin/minio\n"
 

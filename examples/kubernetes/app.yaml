@@ -9,7 +9,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: app
-          image: contextstore:0.6.0  # any image with Python
+          image: contextstore:0.7.0  # any image with Python
           env:
             - name: CONTEXTSTORE_URL
               value: http://demo:4000

@@ -3,7 +3,7 @@
 name: contextstore
 
 x-ours: &ours
-  image: contextstore:0.6.0
+  image: contextstore:0.7.0
   pull_policy: never # Nothing is published yet, so this name could be anyone's.
   restart: unless-stopped
 

@@ -64,12 +64,12 @@ def test_h8_taking_back_reaches_all_of_an_old_answer_and_its_copies(
     assert call(f"{contexts}/fork/messages?user=")[0] == 404
 
     # The messages 2 to 4 are one answer, and 5 is its regeneration.
-    link = {"id": "link", "seq": 4, "metadata": {"visibility": "public"}}
+    link = {"id": "new-link", "seq": 4, "metadata": {"visibility": "public"}}
     send(f"{contexts}/turns/fork", "POST", link)
     send(f"{contexts}/turns/messages/3", "DELETE")
     withdrawn = send(f"{contexts}/turns/withdraw", "POST", {"message": 2, "reason": "No."})
     assert withdrawn["seqs"] == [2, 4]
-    assert "shipped" not in str(send(f"{contexts}/link/messages?user="))
+    assert "shipped" not in str(send(f"{contexts}/new-link/messages?user="))
 
     if release.folder.name >= "0.6":  # Message 6 is the copy of the result 3.
         send(f"{contexts}/withdrawn/messages/3", "DELETE")

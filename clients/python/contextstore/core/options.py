@@ -12,7 +12,7 @@ CONNECT_TIMEOUT_S = 5.0
 STREAM_TIMEOUT_S = 40.0
 """The seconds of silence after which a stream counts as dead and is reopened. A healthy stream gets
 a heartbeat within 15 s."""
-VERSION = "0.6.0"
+VERSION = "0.7.0"
 
 type Timeout = tuple[float, float, float, float]
 """The (connect, read, write, connection pool) timeouts in seconds. It is a plain tuple so that it
