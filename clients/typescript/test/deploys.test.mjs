@@ -138,7 +138,7 @@ test("without an app, a shutdown abandons what it cannot finish", async (context
 test("a browser cannot pose as a takeover", async (context) => {
   const { chat } = await site(context);
   const forged = { chat, user: "eve", questionSeq: 1 };
-  await assert.rejects(respond(chat, forged, never), /what useChat sent/);
+  assert.equal((await respond(chat, forged, never)).status, 400);
 });
 
 test("a finished answer waits for the store, as long as memory allows", async (context) => {
