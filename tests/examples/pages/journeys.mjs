@@ -217,6 +217,6 @@ if (SITE === "manual") {
     await shown(tab, '{"order":"A-17"}: asking');
     await tab.reload();
     await button(tab, "Approve").click();
-    await shown(tab, "Here is the news: It is paid.");
+    await shown(tab, "Here is the news: It is paid back.");
   });
 }
