@@ -66,3 +66,35 @@ async def test_a_chat_with_too_large_summaries_is_restored_without_them(
         for name, texts in ("large", ["one", "two", "three"]), ("small", ["summary", "three"]):
             window = (await api.get(f"/v1/contexts/{name}/context")).json
             assert message_texts(window["messages"]) == texts
+
+
+@pytest.mark.slow
+@pytest.mark.full
+async def test_a_backup_with_too_large_summaries_is_restored_without_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compactions, "SUMMARIES_BYTES_MAX", 1 << 30)  # as before release 0.7
+    backups, summary_bytes = str(tmp_path / "backups"), 900_000
+    count = HttpLimits().restore_bytes_max // summary_bytes + 1
+    async with running(tmp_path / "old", now_ms) as old:
+        for name, size in ("large", summary_bytes), ("small", 1):
+            await append(old.service, name, *["old"] * count, "newest")
+            summary = message("summary", "assistant", metadata={"notes": "a" * size})
+            for seq in range(1, count + 1):
+                await old.service.compactions.compact(name, Compact([summary], covers=(seq, seq)))
+        expected = await history(old.service, "large")
+        assert (await command(old.service, "", "backup", "create", backups))[0] == 0
+
+    async with running(tmp_path / "new", now_ms) as new, http_api(new.service) as api:
+        code, _, said = await command(new.service, "", "backup", "restore", backups)
+
+        assert code == 0, said
+        assert "the summaries of large are too large" in said
+        assert await history(new.service, "large") == expected
+        for name, kept in ("large", []), ("small", ["summary"] * count):
+            listed = (await api.get(f"/v1/contexts/{name}")).json
+            window = (await api.get(f"/v1/contexts/{name}/context")).json
+            assert listed["used_tokens"] == window["used_tokens"]
+            await append(new.service, name, "more")
+            window = (await api.get(f"/v1/contexts/{name}/context")).json
+            assert message_texts(window["messages"]) == [*kept, "newest", "more"]

@@ -15,21 +15,19 @@ from msgspec.structs import replace
 from context_node.base.config.settings import HttpLimits
 from context_node.cli.remote.client import context_path
 from context_node.jobs.archive.reader import ArchivedContextRow, ArchiveReader
-from context_node.jobs.backup.copies import ContextCopy, chunks, new_window
+from context_node.jobs.backup.copies import ContextCopy, chunks, without_summaries
 from context_node.jobs.backup.row_checks import MALFORMED
 from context_node.state.api.patched_metadata import PatchedRow
 from context_node.state.shard.context import (
     ContextMeta,
     CopiedMessage,
     WindowRecord,
-    encode_record,
     read_record,
     read_unsealed,
 )
 from context_node.state.shard.loads import Completion, LoadPart, RowBatch, name_within
 from context_node.state.shard.member_records import known_users
 from context_node.state.shard.rating_rows import only_of_members
-from context_windows.window.extents import Summary
 from contextstore import AsyncStore
 
 PART_BYTES = 512 * 1024
@@ -194,7 +192,8 @@ class Uploader:
             completion = await self._completion(context, copy, erasures, policies)
             is_cut = completion.is_rebuilt
             if is_too_large := len(_pack((part, completion))) > REQUEST_BYTES_MAX:
-                completion = _without_summaries(completion)
+                end = without_summaries(completion.end)
+                completion = replace(completion, end=end, is_rebuilt=True)
         except MALFORMED as error:
             raise ContextFailed("It cannot be read; it may be of a newer version.") from error
         await self._send(context.row.id, part, completion)
@@ -244,15 +243,6 @@ class Uploader:
     async def _send(self, context_id: str, part: LoadPart, completion: Completion | None) -> None:
         path = context_path(context_id) + "/restore"
         await self._client.request("POST", path, _pack((part, completion)), content_type=MSGPACK)
-
-
-def _without_summaries(completion: Completion) -> Completion:
-    """Shrink a record that no request can carry. Only the summaries have no limit of bytes, and the
-    messages that they stand for are in the history."""
-    meta, window = read_record(completion.end.record)
-    extents = [extent for extent in window.extents if type(extent) is not Summary]
-    record = encode_record(meta, new_window(extents, meta.version, window.speakers))
-    return replace(completion, end=replace(completion.end, record=record), is_rebuilt=True)
 
 
 async def _page(archive: ArchiveReader, context: Restorable, first: int) -> list[CopiedMessage]:

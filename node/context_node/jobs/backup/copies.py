@@ -25,7 +25,7 @@ from context_node.state.shard.loads import ContextEnd, RowBatch
 from context_node.state.window.stored_items import extents_upto, info_decoder
 from context_node.storage.databases.packing import pack
 from context_node.storage.databases.state_store import name_hash
-from context_windows.window.extents import Extent
+from context_windows.window.extents import Extent, Summary
 from context_windows.window.items import FileRef
 from context_windows.window.window import Totals
 
@@ -123,6 +123,16 @@ def as_loaded(end: ContextEnd, incarnation: int) -> ContextEnd:
     meta.archive = ArchivePosition()  # No archive of this cluster has the context yet.
     # The first load then computes the totals from the messages.
     window.closed = Totals()
+    return replace(end, record=encode_record(meta, window))
+
+
+def without_summaries(end: ContextEnd) -> ContextEnd:
+    """Shrink a record that no request can carry. Before release 0.7, only the summaries had no
+    limit of bytes, and the messages that they stand for are in the history."""
+    meta, window = read_record(end.record)
+    meta.window.tokens -= sum(each.tokens for each in window.extents if type(each) is Summary)
+    extents = [extent for extent in window.extents if type(extent) is not Summary]
+    window = new_window(extents, meta.version, window.speakers)
     return replace(end, record=encode_record(meta, window))
 
 

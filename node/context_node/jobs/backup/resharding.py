@@ -16,7 +16,9 @@ from typing import Final
 import zstandard
 from msgspec.structs import replace
 
+from context_node.base.config.settings import HttpLimits
 from context_node.control.placement.shard_ids import shard_for
+from context_node.jobs.backup.copies import without_summaries
 from context_node.jobs.backup.destination import Destination
 from context_node.jobs.backup.erasures import KnownErasures
 from context_node.jobs.backup.errors import BackupRefused
@@ -51,6 +53,9 @@ WAITING_BYTES_MAX: Final = 32 << 20
 shards, requests are made smaller to stay within it."""
 
 
+RECORD_BYTES_MAX = HttpLimits().restore_bytes_max * 3 // 4
+"""The largest record that is restored with its summaries. The rest of a request is for its rows."""
+
 DELETION: Final = -1
 """Stands in the place of a seq for a deletion whose public forks must be closed again."""
 
@@ -76,6 +81,8 @@ class RestorePlan:
     deletions: Repeats = field(default_factory=dict)
     """The contexts that were deleted during the backup, each with `DELETION`. The backup may have
     read their public forks before those were closed."""
+    too_large: list[str] = field(default_factory=list)
+    """The contexts that are restored without their summaries."""
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
@@ -116,6 +123,7 @@ class RestorePlan:
                     row, shard = header.context, shard_for(header.context.id, self.shards)
                     preamble, lost_files = header.preamble or b"", lost.get(row.id, [])
                     end = ContextEnd(row.id, row.record, preamble, header.files, lost_files)
+                    end = without_summaries(end) if row.id in self.too_large else end
                 if end is not None and end.lost_files:
                     rows.chunks = [one for one in rows.chunks if one[0] not in end.lost_files]
                 batch = _batch(rows)
@@ -173,6 +181,8 @@ async def plan_restore(
                 continue
             row = rows.header.context
             meta = read_meta(row.record)
+            if len(row.record) > RECORD_BYTES_MAX:
+                plan.too_large.append(row.id)
             if known is not None:
                 copy = row.id, meta, manifest.cluster_id, manifest.started_at_ms
                 repeated: list[int | str] = [*known.of(*copy), *known.members_of(*copy)]
