@@ -39,6 +39,7 @@ from context_node.state.api.errors import (
     OutcomeUnknown,
 )
 from context_node.state.api.requests import ListContexts
+from context_node.state.api.views import ContextView
 from context_node.state.shard.audit import NO_ACTOR, Actor
 from context_node.state.shard.erasures import erased_seqs
 from context_node.state.shard.list_filter import CHECKPOINTS_SIGN, ListFilter, holds_graph_messages
@@ -53,7 +54,8 @@ THREADS_LEVEL: Final = 7
 READ_BYTES: Final = 1 << 20
 
 _LINKS: Final = "data-langgraph-links"
-_CHECKPOINTS: Final = ListFilter(ListContexts("", "any", {"langgraph": "checkpoints"}))
+_ANY_CHECKPOINTS: Final = ListContexts("", "any", {"langgraph": "checkpoints"}, limit=1)
+_CHECKPOINTS: Final = ListFilter(_ANY_CHECKPOINTS)
 _APART: Final = "messages_apart"
 """The metadata field of checkpoints that have no messages of their own."""
 
@@ -98,6 +100,9 @@ class Threads(Operations):
         if chat_ids and await self.feature_level.has(THREADS_LEVEL):
             for shard in range(self.shards.count):
                 found += await self.thread_contexts_in_shard(shard, chat_ids)
+        elif chat_ids and (await self.lists.list_contexts(_ANY_CHECKPOINTS))[0]:
+            for chat_id in chat_ids:  # Nodes of the previous release know only this slower way.
+                found += [view.id for view in await self._views_of(chat_id)]
         return found
 
     @read(On.SHARD_REPLICA)
@@ -138,9 +143,7 @@ class Threads(Operations):
     async def erase_in_thread(self, chat_id: str, seqs: Collection[int], actor: Actor) -> bool:
         """Erase from a chat's thread whatever the chat has erased. Returns whether checkpoints may
         still have the text of the messages `seqs`, which is never so without a thread."""
-        listed = self.lists.all_contexts(ListContexts(_prefix_of(chat_id), "any", limit=1_000))
-        views = [at async for at in listed if self._chat_of(at.id, at.metadata) == chat_id]
-        followed = set[int]()
+        views, followed = await self._views_of(chat_id), set[int]()
         for view in views:
             if holds_graph_messages(view.id):
                 with suppress(ContextNotFound):
@@ -196,6 +199,10 @@ class Threads(Operations):
                 found.update((seq, id_in_graph(_decode(body).id)) for _, body in rows)
                 await next_slice()
         return found
+
+    async def _views_of(self, chat_id: str) -> list[ContextView]:
+        listed = self.lists.all_contexts(ListContexts(_prefix_of(chat_id), "any", limit=1_000))
+        return [at async for at in listed if self._chat_of(at.id, at.metadata) == chat_id]
 
     async def _links(self, context_id: str, first_seq: int) -> AsyncIterator[_Link]:
         replica, histories = self.shards.replica_for(context_id), self.erasures.loader.histories
