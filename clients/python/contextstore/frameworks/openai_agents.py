@@ -10,6 +10,7 @@ of reasoning.
 
 import json
 import re
+from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
@@ -653,11 +654,24 @@ def _escaped(content: str | list[Any]) -> str | list[Any]:
     them."""
     if isinstance(content, str):
         return escaped_text(content)
+    content = [*map(_opened, content)]
     text = "".join(block.get("text", "") for block in content)
     if (escaped := escaped_text(text)) == text:
         return content
     files = [block for block in content if "text" not in block]
     return [{"type": "input_text", "text": escaped}, *files]
+
+
+def _opened(block: dict[str, Any]) -> dict[str, Any]:
+    """Replace a text file by its text, if that has to be escaped."""
+    try:
+        text = b64decode((block.get("file_data") or "").rpartition(",")[2]).decode()
+    except ValueError:
+        return block
+    if text.startswith("%PDF") or escaped_text(text) == text:
+        return block
+    name = block.get("filename")
+    return {"type": "input_text", "text": f"{name}:\n{text}" if name else text}
 
 
 def _kept(given: list[Any], items: list[Any]) -> Iterator[Any]:
