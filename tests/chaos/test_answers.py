@@ -6,11 +6,13 @@ from pathlib import Path
 import pytest
 
 from support.clients.typescript_client import build_client
-from support.fault_runs.answer_run import AnswerRun
+from support.fault_runs.answer_run import WAYS, AnswerRun
 from support.fault_runs.machines import logs_on_error
 from support.machine.missing import skip_outside_ci
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.crash, pytest.mark.timeout(900)]
+
+ROUNDS = 4
 
 
 def test_h8_h9_no_answer_is_lost_no_reader_hangs_and_no_erased_text_is_sent(tmp_path: Path) -> None:
@@ -18,5 +20,6 @@ def test_h8_h9_no_answer_is_lost_no_reader_hangs_and_no_erased_text_is_sent(tmp_
         skip_outside_ci(missing)
     run = AnswerRun(tmp_path, seed=1)
     with logs_on_error(tmp_path):
-        asyncio.run(run.play(rounds=4))
-    assert run.outcomes == {"completed": 48, "abandoned": 48, "erased": 48}
+        asyncio.run(run.play(ROUNDS))
+    chats = ROUNDS * len(WAYS) * 4
+    assert run.outcomes == {"completed": chats, "abandoned": chats, "erased": chats}
