@@ -54,6 +54,8 @@ services:
       CONTEXTSTORE_URL: http://node:4000
       CONTEXTSTORE_API_KEY: ${ADMIN_KEY}
       DESTINATION: ${BACKUP_DESTINATION:-/var/backups/contextstore}
+      # A restore at this site carries on with these backups. Anywhere else it is a copy.
+      CONTEXTSTORE_SITE: ${SITE:-compose}
       # For a bucket. They come from .env, if it has them.
       AWS_ACCESS_KEY_ID:
       AWS_SECRET_ACCESS_KEY:

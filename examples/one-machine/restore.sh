@@ -10,6 +10,8 @@ data=/var/lib/contextstore/
 backups=/var/lib/contextstore-backups/
 DESTINATION=$backups
 set -a
+# As in the units, so that the restored node replaces the old one and carries on with its backups.
+CONTEXTSTORE_SITE=$(cat /etc/machine-id)
 . /etc/contextstore-backup.env
 set +a
 

@@ -261,6 +261,7 @@ def test_compose_serves_backs_up_and_restores_without_purged_chats(machine: Mach
         restore_while_an_app_writes(machine, prepare + COMPOSE_RESTORE, key)
 
         assert chats(key) == {"chat-2"}
+        wait_for_log("backups", "Backups that stay")  # Its container is new, and so is its log.
         ask_the_gateway(key)
 
 
