@@ -17,6 +17,7 @@ OWNERS = (
     *("service/pages", "service/answers/beginning/browser.py"),
     *("service/answers/content/calls.py", "service/answers/content/responses.py"),
     *("service/answers/content/tool_parts.py", "service/answers/entries/passages.py"),
+    *(f"service/answers/content/{name}.py" for name in ("file_links", "groups", "rows")),
     "http/schema/result_fields.py",
 )
 WITH_SCHEMAS = ("formats/writing/preamble.py", "formats/rules/repairs.py")

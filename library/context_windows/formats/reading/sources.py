@@ -53,6 +53,11 @@ def _entries(value: Any, is_inside: bool) -> Iterator[Any]:
                 yield from _entries(each, is_inside or _is_list(name))
 
 
+def is_source(part: Part) -> bool:
+    """Return whether a part is a source in the shape of the AI SDK's UI messages."""
+    return string_or_empty(part.get("type")).startswith("source-")
+
+
 def _is_list(name: str) -> bool:
     return _LISTS.fullmatch(name) is not None
 

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Container, Sequence
 from typing import Any, NamedTuple
 
+from context_windows.formats.reading.sources import is_source
 from context_windows.readers.attachments import without_files
 from context_windows.readers.rows import stored_form
 
@@ -107,7 +108,7 @@ def _is_same(stored: Message, given: _Given) -> bool:
 
 def _without_sources(parts: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """An answer is the same one even if an earlier import has not kept its sources."""
-    return [part for part in parts if not part["type"].startswith("source-")]
+    return [part for part in parts if not is_source(part)]
 
 
 def _goes_on(stored: Message, later: Sequence[_Given], children: dict[int, list[Message]]) -> bool:

@@ -289,3 +289,24 @@ def _is_cut(text: str) -> bool:
     except RecursionError:
         return False
     return False
+
+
+def written_parts(parts: Sequence[Part]) -> list[Part]:
+    """Return only what the model itself has written."""
+    return [_call_alone(part) for part in parts if _is_written(part)]
+
+
+def _is_written(part: Part) -> bool:
+    """The AI SDK keeps a provider's events as `custom` parts, such as the start of a response."""
+    is_event = part["type"] == "custom" and not kinds.summary_provider(part)
+    return not is_event and kinds.part_kind(part) != kinds.RESULT
+
+
+def _call_alone(part: Part) -> Part:
+    """A tool part has its result too, which the model has not written."""
+    if ToolPart.of(part) is None:
+        return part
+    kept = {
+        name: part[name] for name in ("type", "toolCallId", "toolName", "input") if name in part
+    }
+    return kept | {"state": "output-available", "output": ""}

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from context_node.service.answers.content import marks, tool_parts
+from context_node.service.answers.content import marks, responses, tool_parts
 from context_node.service.answers.content.messages import Stored, content_parts, has_content
 from context_node.service.answers.entries import requests
 from context_node.service.answers.shared.context_ref import ContextRef
@@ -26,8 +26,7 @@ from context_node.state.api.requests import Append
 from context_node.state.api.sent import Sent, decode_sent
 from context_node.state.shard.turns import TurnChange
 from context_windows.formats.reading.usage import COUNT_MAX, UNKNOWN_MODEL, TokenUsage
-from context_windows.messages.parts import RESULT, part_kind, summary_provider
-from context_windows.preparation.new_messages import NewMessage, Part
+from context_windows.preparation.new_messages import NewMessage
 
 
 class Estimated(NamedTuple):
@@ -267,24 +266,7 @@ def _may_go_on(message: NewMessage) -> bool:
 
 def _written(message: NewMessage) -> NewMessage:
     """Return a message with only what its model has written."""
-    parts = [_call_alone(part) for part in message.parts if _is_written(part)]
-    return replace(message, parts=parts, source=None)
-
-
-def _is_written(part: Part) -> bool:
-    """The AI SDK keeps a provider's events as `custom` parts, such as the start of a response."""
-    is_event = part["type"] == "custom" and not summary_provider(part)
-    return not is_event and part_kind(part) != RESULT
-
-
-def _call_alone(part: Part) -> Part:
-    """A tool part has its result too, which the model has not written."""
-    if tool_parts.ToolPart.of(part) is None:
-        return part
-    kept = {
-        name: part[name] for name in ("type", "toolCallId", "toolName", "input") if name in part
-    }
-    return kept | {"state": "output-available", "output": ""}
+    return replace(message, parts=responses.written_parts(message.parts), source=None)
 
 
 def _model(sent: Sent) -> str:
