@@ -220,6 +220,13 @@ class SimulatedArchive(Postgres):
     async def write_ledger(self, *_: object) -> None:
         await self._trip()
 
+    async def newest_usage(self, *_: object) -> int:
+        await self._trip()
+        return 0
+
+    async def write_usage(self, *_: object) -> None:
+        await self._trip()
+
     async def _trip(self) -> None:
         server = self._server
         await asyncio.sleep(server.random.random() * 2 * server.trip_s)
