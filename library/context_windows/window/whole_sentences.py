@@ -34,7 +34,7 @@ _LIST_LINE = re.compile(
     re.ASCII,
 )
 _GOES_ON = re.compile(
-    f"[ ]*+(?:[{_LOWER_CASE},;\u3001\uff0c\u201d\u300d\u300f\uff09]|\u3068|\u3063\u3066)"
+    f"[ ]{{0,200}}+(?:[{_LOWER_CASE},;\u3001\uff0c\u201d\u300d\u300f\uff09]|\u3068|\u3063\u3066)"
 )
 """Matches what cannot begin a sentence, such as a lower-case letter or Japanese "to"."""
 _ABBREVIATION = re.compile(
