@@ -114,6 +114,8 @@ for (const [way, twice] of Object.entries(TWICE)) {
     await twice(button(tab, "Cancel"));
     await draft(tab, "A draft");
     await twice(button(tab, "Regenerate"), () => button(tab, "Stop").waitFor());
+    // After a stop before the first word, the earlier answer would return.
+    await shown(tab.locator("article[aria-busy=true]"), "You asked");
     await twice(button(tab, "Stop"), () => shown(tab, "Stopped"));
     await shown(tab, "2 of 2");
     await twice(button(tab, "Previous variant"), () => shown(tab, "1 of 2"));
