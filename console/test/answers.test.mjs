@@ -265,7 +265,8 @@ test("an open request names what is erased, and closes with its answer", async (
   await page.getByRole("dialog").getByText("other content since: 1.").waitFor();
   await node.call("DELETE", "/contexts/erased/messages/4");
   await page.getByRole("alert").getByText("Message 4 is erased").waitFor();
-  assert.doesNotMatch(await page.getByRole("main").innerHTML(), /marlin|Perhaps/);
+  assert.equal(await page.locator(".request").count(), 0);
+  assert.doesNotMatch(await page.getByRole("main").innerHTML(), /swordfish|Perhaps/);
   await page.getByRole("button", { name: "Show the present window" }).click();
   await page.getByText("The model gets 2 of 4 messages").waitFor();
 });

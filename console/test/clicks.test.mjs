@@ -49,6 +49,12 @@ const closeDialog = async (page) => {
   if (await page.getByRole("dialog").count()) await page.keyboard.press("Escape");
 };
 
+/** The tombstone may come before the response, which then moves on to the message's address. */
+async function erased(page, id) {
+  await page.waitForURL((url) => url.hash !== `#/${id}`);
+  await page.getByText("This message was erased.").waitFor();
+}
+
 /** From now on, `page.wasDrawn()` says whether the page has had this text at any moment. */
 async function watchFor(page, text) {
   await page.evaluate((text) => {
@@ -126,7 +132,7 @@ for (const [gesture, twice] of Object.entries(GESTURES)) {
       if (await button(page, "Keep the message").count())
         await button(page, "Keep the message").click();
       await twice(await ask(page, button(page, "Erase this message…"), "Erase for good"));
-      await page.getByText("This message was erased.").waitFor();
+      await erased(page, id);
       await watchFor(page, secret);
 
       await page.goBack();
@@ -158,7 +164,7 @@ for (const [gesture, twice] of Object.entries(GESTURES)) {
       assert.deepEqual(await barriers(page), []);
 
       await twice(erase);
-      await page.getByText("This message was erased.").waitFor();
+      await erased(page, id);
       await page.goBack();
       await button(page, "profile").click();
       await page.getByRole("dialog").getByText("peanuts").waitFor();
