@@ -330,6 +330,25 @@ async def test_h11_a_retry_in_a_fork_runs_no_call_that_its_source_may_run(chat: 
 
 
 @in_virtual_time
+async def test_h11_a_retry_runs_no_call_that_a_later_turn_has_run_on_another_branch(
+    chat: Chat,
+) -> None:
+    await chat.ask("A", **HOLDS)
+    await chat.write("A", MODEL.calls("", ["a"]))
+    await chat.write("A", ending="failed")
+    broken_seq = (await chat.call("GET", ""))["last_seq"]
+    first_retry = await chat.ask("A", token="B")
+    await chat.write("B", ending="failed")
+    await chat.call("PUT", "/branch", through=broken_seq)
+
+    second_retry = await chat.ask("A", token="C")
+
+    assert [call["id"] for call in first_retry["calls"]] == ["a"]
+    assert (second_retry["token"], "calls" in second_retry) == ("C", False)
+    assert await outcomes(chat) == {"a": "unknown"}
+
+
+@in_virtual_time
 async def test_a_regeneration_that_failed_before_its_first_word_can_be_retried(chat: Chat) -> None:
     await chat.talk("A", "One.")
     await chat.ask("A", token="B", regenerate="r")

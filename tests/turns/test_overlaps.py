@@ -97,6 +97,13 @@ async def test_h10_a_switch_during_a_slow_read_gives_a_turn_no_other_window(chat
 
 
 @in_virtual_time
+async def test_h10_a_question_that_comes_during_a_slow_read_is_not_in_the_window(chat: Chat):
+    await chat.ask("A")
+
+    assert texts(await overtaken(chat.write("A", **READ), chat.ask("B"))) == ["A"]
+
+
+@in_virtual_time
 async def test_an_append_stays_on_the_users_branch_while_a_turn_reads_another(chat: Chat):
     await chat.talk("A", "One.")
     await chat.ask("B", replaces="A")

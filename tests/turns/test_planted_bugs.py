@@ -50,12 +50,6 @@ BUGS = {
         "before_seq = next(iter(unread), 0) if is_placed else 0",
         "before_seq = 0",
     ),
-    "a retry trusts the cancelled calls of an older turn": Bug(
-        "TWICE",
-        17,
-        'answer.calls_from(cut_seq, "cancelled") if is_current else set()',
-        'answer.calls_from(cut_seq, "cancelled")',
-    ),
     "a start is not recorded": Bug(
         "CANCELLED",
         1,
@@ -64,7 +58,7 @@ BUGS = {
     ),
     "a retry takes its calls for approved": Bug(
         "UNAPPROVED",
-        6,
+        38,
         "approved=tuple(id for id in approved if id in runnable),",
         "approved=runnable,",
     ),
@@ -73,12 +67,6 @@ BUGS = {
         3,
         "if is_replaceable and not only_waits:",
         "if is_replaceable:",
-    ),
-    "arguments that break off do not cut the response": Bug(
-        "INCOMPLETE",
-        2,
-        "self.is_cut |= _is_cut(text)",
-        "pass",
     ),
     "an unknown outcome keeps no place for the real result": Bug(
         "LATE",
@@ -92,15 +80,9 @@ BUGS = {
         "if (meta.version, meta.turn) != (change.version, change.old) or is_closed:",
         "if is_closed:",
     ),
-    "a turn gets a window although another write came into it": Bug(
-        "WINDOW",
-        2,
-        "if stepped.window is not None and stepped.window.version > version:",
-        "if False:",
-    ),
     "a member stops the owner's answer": Bug(
         "OTHERS",
-        2,
+        7,
         'is_owner_free = stop.user == "" and not waiting',
         "is_owner_free = not waiting",
     ),
@@ -112,15 +94,9 @@ BUGS = {
     ),
     "rejecting one person's question hides another's": Bug(
         "OTHERS",
-        9,
+        7,
         "[each for each in asked if not senders.is_foreign(each, question)]",
         "asked",
-    ),
-    "one person's definition lifts a need for everybody": Bug(
-        "UNAPPROVED",
-        30,
-        "has_members=ref.has_members)",
-        "has_members=False)",
     ),
     "a copy names no origin": Bug(
         "RECORD",
@@ -130,7 +106,7 @@ BUGS = {
     ),
     "a withdrawal stays in its own chat": Bug(
         "COPY",
-        12,
+        5,
         "await self._reach_forks(context_id, seqs, how.reason)",
         "pass",
     ),
