@@ -24,7 +24,7 @@ def running_proxy(name: str, node_url: str, folder: Path, more: str = "") -> Ite
     address, file = f"127.0.0.1:{free_port()}", folder / f"proxy.{PROXIES[name]}"
     text = block_with(":4000", "docs/operating/cluster.md", PROXIES[name]) + more
     text = text.replace("127.0.0.1:4000", node_url.removeprefix("http://"))
-    text = text.replace("127.0.0.1:8080", address)
+    text = text.replace("127.0.0.1:4400", address)
     if name == "traefik":
         command = [sys.executable, str(ROOT / "tools/programs.py"), name, name]
         command += [f"--entrypoints.web.address={address}", f"--providers.file.filename={file}"]
