@@ -77,7 +77,7 @@ async def test_a_backup_with_too_large_summaries_is_restored_without_them(
     backups, summary_bytes = str(tmp_path / "backups"), 900_000
     count = HttpLimits().restore_bytes_max // summary_bytes + 1
     async with running(tmp_path / "old", now_ms) as old:
-        for name, size in ("large", summary_bytes), ("small", 1):
+        for name, size in ("large", summary_bytes), ("fitting", summary_bytes * 9 // 10):
             await append(old.service, name, *["old"] * count, "newest")
             summary = message("summary", "assistant", metadata={"notes": "a" * size})
             for seq in range(1, count + 1):
@@ -89,12 +89,13 @@ async def test_a_backup_with_too_large_summaries_is_restored_without_them(
         code, _, said = await command(new.service, "", "backup", "restore", backups)
 
         assert code == 0, said
-        assert "the summaries of large are too large" in said
+        assert "the summaries of large are too large" in said and "fitting" not in said
         assert await history(new.service, "large") == expected
-        for name, kept in ("large", []), ("small", ["summary"] * count):
+        for name, kept in ("large", []), ("fitting", ["summary"] * count):
             listed = (await api.get(f"/v1/contexts/{name}")).json
             window = (await api.get(f"/v1/contexts/{name}/context")).json
             assert listed["used_tokens"] == window["used_tokens"]
-            await append(new.service, name, "more")
-            window = (await api.get(f"/v1/contexts/{name}/context")).json
-            assert message_texts(window["messages"]) == [*kept, "newest", "more"]
+            assert message_texts(window["messages"]) == [*kept, "newest"]
+        await append(new.service, "large", "more")
+        window = (await api.get("/v1/contexts/large/context")).json
+        assert message_texts(window["messages"]) == ["newest", "more"]

@@ -244,8 +244,6 @@ async def _send_rows(
         for shard in [shard for shard, task in sending.items() if task.done()]:
             sending.pop(shard).result()
 
-    for context_id in plan.too_large:
-        _say(f"Warning: the summaries of {context_id} are too large to restore, and are left out.")
     last_parts = []
     progress = ProgressBar("restore", plan.manifest.messages, unit=" messages", quiet=request.quiet)
     try:
@@ -270,6 +268,8 @@ async def _send_rows(
         for task in sending.values():
             task.cancel()
         await asyncio.gather(*sending.values(), return_exceptions=True)
+    for context_id in plan.too_large:
+        _say(f"Warning: the summaries of {context_id} are too large to restore, and are left out.")
     return last_parts
 
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 import zstandard
 from msgspec.structs import replace
 
@@ -53,8 +54,7 @@ WAITING_BYTES_MAX: Final = 32 << 20
 shards, requests are made smaller to stay within it."""
 
 
-RECORD_BYTES_MAX = HttpLimits().restore_bytes_max * 3 // 4
-"""The largest record that is restored with its summaries. The rest of a request is for its rows."""
+REQUEST_BYTES_MAX: Final = HttpLimits().restore_bytes_max
 
 DELETION: Final = -1
 """Stands in the place of a seq for a deletion whose public forks must be closed again."""
@@ -82,7 +82,7 @@ class RestorePlan:
     """The contexts that were deleted during the backup, each with `DELETION`. The backup may have
     read their public forks before those were closed."""
     too_large: list[str] = field(default_factory=list)
-    """The contexts that are restored without their summaries."""
+    """The contexts that `parts` has yielded without their summaries."""
     read_messages: int = 0
     """Number of messages read from the backup so far, for the progress bar."""
 
@@ -100,12 +100,22 @@ class RestorePlan:
                 yield shard, outbox.take()
                 batch = rest
             if outbox.bytes >= size:
-                yield shard, outbox.take()
+                yield shard, self._fitted(shard, outbox.take())
         for shard, outbox in enumerate(outboxes):
             if outbox.batches:
                 yield shard, outbox.take()
         for shard, outbox in enumerate(outboxes):
             yield shard, outbox.take()
+
+    def _fitted(self, shard: int, part: LoadPart) -> LoadPart:
+        """Return a part that a request can carry. A large record is always the last in its part."""
+        *others, last = part.batches
+        if last.end is None or len(last.end.record) < REQUEST_BYTES_MAX // 2:
+            return part
+        if len(msgspec.msgpack.encode((shard, part))) <= REQUEST_BYTES_MAX:
+            return part
+        self.too_large.append(last.end.id)
+        return replace(part, batches=[*others, replace(last, end=without_summaries(last.end))])
 
     async def _batches(self) -> AsyncIterator[tuple[int, RowBatch]]:
         """Yield the rows of all contexts in batches, each with its shard in the target cluster."""
@@ -123,7 +133,6 @@ class RestorePlan:
                     row, shard = header.context, shard_for(header.context.id, self.shards)
                     preamble, lost_files = header.preamble or b"", lost.get(row.id, [])
                     end = ContextEnd(row.id, row.record, preamble, header.files, lost_files)
-                    end = without_summaries(end) if row.id in self.too_large else end
                 if end is not None and end.lost_files:
                     rows.chunks = [one for one in rows.chunks if one[0] not in end.lost_files]
                 batch = _batch(rows)
@@ -181,8 +190,6 @@ async def plan_restore(
                 continue
             row = rows.header.context
             meta = read_meta(row.record)
-            if len(row.record) > RECORD_BYTES_MAX:
-                plan.too_large.append(row.id)
             if known is not None:
                 copy = row.id, meta, manifest.cluster_id, manifest.started_at_ms
                 repeated: list[int | str] = [*known.of(*copy), *known.members_of(*copy)]
